@@ -208,7 +208,7 @@ FEATURES = {
     H.s3_writer: lambda node: S3HomeFiles(node.home.folder).writer_id,
     H.s3_credentials: lambda node: S3HomeFiles(node.home.folder).credentials(),
     H.s3_address: lambda n: n.home.s3_address.exists() and S3HomeFiles(n.home.folder).address(),
-    H.patient_links_file: lambda node: node.service.patients.decisions.all(),
+    H.patient_links_file: lambda node: node.service.patients.links.all(),
     H.moves_file: undoable,
     H.scheduled: lambda node: entry_files(node.home),
     H.collections: lambda n: intact_images(n.service.collections.get("lungs").executor.archive),

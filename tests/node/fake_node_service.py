@@ -476,7 +476,7 @@ class FakeNodeService:
 
     @cached_property
     def former_ids(self) -> FormerIds:
-        return FormerIds(self.patients.decisions.survivors, lambda _: ())
+        return FormerIds(self.patients.links.survivors, lambda _: ())
 
     async def find_quickly(self, query: Query, *, local_only: bool = False, **_) -> QueryResult:
         async with self.find(query, None, local_only=local_only) as finding:

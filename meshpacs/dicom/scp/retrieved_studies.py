@@ -263,7 +263,7 @@ def _one_person(
 def _selected(
     association: AcceptedAssociation, studies: Sequence[Match]
 ) -> dict[str, SelectedPatient]:
-    decisions = association.node_service.patients.decisions.decision
+    decisions = association.node_service.patients.links.decision
     return {study_uid_of(e): SelectedPatient({patient_of(e.record)}, decisions) for e in studies}
 
 
@@ -370,7 +370,7 @@ async def has_mixed_study(association: AcceptedAssociation, studies: tuple[str, 
 
 def _survivors(association: AcceptedAssociation, patient_id: str, issuer: str) -> list[PatientId]:
     """The Patient IDs into which one was merged."""
-    return association.node_service.patients.decisions.survivors(PatientId(patient_id, issuer))
+    return association.node_service.patients.links.survivors(PatientId(patient_id, issuer))
 
 
 async def _studies_with_patient(

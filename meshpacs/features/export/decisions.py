@@ -67,7 +67,7 @@ class ExportedDecisions(Component):
     _audit: AuditLog
 
     def __post_init__(self) -> None:
-        self._resolver, self._links = self._restrictions.resolver, self._patients.decisions
+        self._resolver, self._links = self._restrictions.resolver, self._patients.links
 
     # ------------------------------------------------------------ export
 

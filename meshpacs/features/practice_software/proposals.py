@@ -298,7 +298,7 @@ async def _derive(node: NodeService, number: str) -> dict[str, _Derived]:
 def _survivors(node: NodeService, number: str) -> list[tuple[Spelling, str]]:
     """The patients with an ID that no study has, since a merge of 0.5.0 has only linked it."""
     corrected = {each.linked_us for each in node.decisions.identities.changes() if each.study_uid}
-    merges = (e for e in node.patients.decisions.merges_into(number) if e.at_us not in corrected)
+    merges = (e for e in node.patients.links.merges_into(number) if e.at_us not in corrected)
     patients = (each.patients[1] for each in merges if each.patients)
     return [((e, ""), "") for e in patients if node.decisions.known_as(e)[0].number == number]
 
@@ -391,7 +391,7 @@ async def _link(node: NodeService, proposal: Proposal) -> Micros:
 
     Any other former ID stays unlinked, since it may rightly be another patient's.
     """
-    links, old, new = node.patients.decisions, proposal.old, proposal.new
+    links, old, new = node.patients.links, proposal.old, proposal.new
     was_merged = any(link.is_merge for link, _ in links.links_of(old))
     if old.patient_id == new.patient_id or not (proposal.kind == "link" or was_merged):
         return 0

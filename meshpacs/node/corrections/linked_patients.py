@@ -68,7 +68,7 @@ class LinkedPatients(Component):
     _changed_ids: ChangedIds
 
     def __post_init__(self) -> None:
-        self._links = self._patients.decisions
+        self._links = self._patients.links
         self._notes = self._decisions.identities
         self._undoing = trio.Lock()
         self.worker = Worker(

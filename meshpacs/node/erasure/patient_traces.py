@@ -41,7 +41,7 @@ class PatientTraces(Component):
 
     async def preview(self, plan: ErasurePlan) -> TracesView:
         """The links, entries and work items that name a study's patients, and which would go."""
-        links, plans = self._patients.decisions, {plan.study_uid: plan}
+        links, plans = self._patients.links, {plan.study_uid: plan}
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
         items = await self._work_items.subjects()
         if not (entries or items or links.all() or links.rejected()):

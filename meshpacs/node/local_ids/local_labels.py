@@ -101,9 +101,7 @@ class LocalLabels(Component):
             return None
         if local.number == person.patient.number and await self.is_local(person.patient.patient_id):
             return None
-        linked_us = max(
-            (link.at_us for link, _ in self._patients.decisions.links_of(local)), default=0
-        )
+        linked_us = max((link.at_us for link, _ in self._patients.links.links_of(local)), default=0)
         local = replace(local, birth_date=local.birth_date or person.patient.birth_date)
         return Label(
             stored=record_of(person.patient), local=record_of(local), at_s=linked_us // SECOND
@@ -121,7 +119,7 @@ class LocalLabels(Component):
 
     async def of_study(self, study_uid: str, *, local_only: bool = False) -> list[Label]:
         """The labels for a study: at most one, unless it has several clinics' IDs of one person."""
-        if not (self._patients.decisions.all() or self._patients.is_matching_on()):
+        if not (self._patients.links.all() or self._patients.is_matching_on()):
             return []
         people_in = self._patients.people_here_in if local_only else self._patients.people_in
         studies = [person.study for person in await people_in(study_uid)]
@@ -154,7 +152,7 @@ class LocalLabels(Component):
         surviving = set[str]()
         for patient_id in person.numbers:
             if await self.is_local(patient_id):
-                *_, last = patient_id, *self._patients.decisions.survivors(patient_id)
+                *_, last = patient_id, *self._patients.links.survivors(patient_id)
                 surviving.add(last.number)
         if surviving == {person.patient.number} and await self.is_local(person.numbers[0]):
             return person.patient

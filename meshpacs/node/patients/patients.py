@@ -120,7 +120,7 @@ class Patients(Component):
     `audit` writes a decision about a patient into the audit log.
     """
 
-    decisions: PatientLinks
+    links: PatientLinks
     search: Search
     _issuer: Callable[[], str]
     _revision: Stamp
@@ -148,7 +148,7 @@ class Patients(Component):
 
     def person(self, match: Match) -> Person:
         """The patient of a study that was found with `PERSON_TAGS`."""
-        return self.decisions.person(match)
+        return self.links.person(match)
 
     def scheduled_person(self, match: Match) -> Person:
         """The patient of a worklist entry.
@@ -236,7 +236,7 @@ class Patients(Component):
 
     def is_mixed(self, patients: Collection[Demographics]) -> bool:
         """Whether a study with these patients has two people, given this clinic's decisions."""
-        return len(patients) > 1 and is_mixed(patients, self.decisions.decision)
+        return len(patients) > 1 and is_mixed(patients, self.links.decision)
 
     def refuse_mixed(self, matches: Iterable[Match]) -> None:
         """Raise `MixedStudy` if one of these matches belongs to a study with two people."""
@@ -338,7 +338,7 @@ class Patients(Component):
             LocalFault: there are none, or they are of several people.
         """
         query = _query((ACCESSION, (accession,)))
-        ids = [patient_id, *self.decisions.survivors(patient_id)] if patient_id else []
+        ids = [patient_id, *self.links.survivors(patient_id)] if patient_id else []
         result = await self.search(query, local_only=True)
         if not any(_is_of(match, ids) for match in result.matches):
             result = await self.search(query)
@@ -382,7 +382,7 @@ class Patients(Component):
         Raises:
             LocalFault: no study has it, or it has no issuer.
         """
-        return _patients(await self._with_exact_id(patient_id), self.decisions)
+        return _patients(await self._with_exact_id(patient_id), self.links)
 
     async def _with_exact_id(self, patient_id: PatientId) -> list[Match]:
         patient_id = self._with_issuer(patient_id)
@@ -446,7 +446,7 @@ class Patients(Component):
 
     async def _studies_with(self, patient_id: PatientId, *, names_patient: bool) -> list[Match]:
         patient_id = replace(patient_id, issuer=patient_id.issuer or self._issuer())
-        ids = patient_id, *self.decisions.survivors(patient_id)
+        ids = patient_id, *self.links.survivors(patient_id)
         query = _query((PATIENT_ID, tuple(each.number for each in ids)))
         found = await self.search(
             query, local_only=not patient_id.issuer, names_patient=names_patient
@@ -474,7 +474,7 @@ class Patients(Component):
         if not (patient_id.issuer or self._issuer()):
             found = await self.studies(await self.person_with(patient_id))
             return tuple(map(study_uid_of, found.matches))
-        wanted = self.decisions.linked_ids(self._with_issuer(patient_id))
+        wanted = self.links.linked_ids(self._with_issuer(patient_id))
         found = await self.search(_query((PATIENT_ID, tuple(each.number for each in wanted))))
         return tuple(study_uid_of(m) for m in found.matches if patient_id_in(m.record) in wanted)
 
@@ -494,7 +494,7 @@ class Patients(Component):
             if compare(sought, patient_in(match.record), Ids.LINKED)
             in (Reason.EQUAL, Reason.SPELLING, Reason.UNIDENTIFIED)
         )
-        views, own = _patients(namesakes, self.decisions), self._issuer()
+        views, own = _patients(namesakes, self.links), self._issuer()
         return tuple(sorted(views, key=lambda view: view.issuer != own))
 
     # ------------------------------------------------------------ decisions of staff
@@ -514,7 +514,7 @@ class Patients(Component):
             raise LocalFault("These are the same Patient IDs.", "Name two different ones.")
         ours = await self._with_exact_id(first)
         theirs = await self._with_exact_id(second)
-        pairs = list(product(_patients(ours, self.decisions), _patients(theirs, self.decisions)))
+        pairs = list(product(_patients(ours, self.links), _patients(theirs, self.links)))
         if len(pairs) > 1:
             pairs = [
                 (one, other)
@@ -567,7 +567,7 @@ class Patients(Component):
                 "Both studies have the same Patient ID, name and birth date.",
                 "If one is another person's, correct its patient.",
             )
-        was_linked = self.decisions.between(one, other) is True
+        was_linked = self.links.between(one, other) is True
         await self.keep_decision(one, other, by, same=same, study_uids=(study_uid, other_uid))
         return replace(await self.match(study_uid, other_uid), was_linked=was_linked)
 
@@ -590,7 +590,7 @@ class Patients(Component):
         times = {
             rejection.at_us
             for patient in (person.patient, *person.linked)
-            for rejection, ours, theirs in self.decisions.rejections_of(patient)
+            for rejection, ours, theirs in self.links.rejections_of(patient)
             if is_meant(other, theirs, ours)
         }
         await self.take_back(lambda decision: decision.at_us in times, by)
@@ -606,7 +606,7 @@ class Patients(Component):
         study_uids: tuple[str, ...] = (),
     ) -> None:
         decide = partial(
-            self.decisions.decide,
+            self.links.decide,
             one,
             other,
             by,
@@ -622,7 +622,7 @@ class Patients(Component):
     async def add_decisions(self, decisions: Sequence[NewDecision]) -> list[LocalFault | None]:
         """Make the decisions that are new. Returns for each why it is refused, if it is."""
         async with self._changing:
-            results = await trio.to_thread.run_sync(self.decisions.add_new, decisions)
+            results = await trio.to_thread.run_sync(self.links.add_new, decisions)
         for each, result in zip(decisions, results, strict=True):
             if result is True:
                 self._note(each.one.patient_id, each.other.patient_id, DECISIONS[each.same])
@@ -635,7 +635,7 @@ class Patients(Component):
             LocalFault: there are none.
         """
         patient_id = self._with_issuer(patient_id)
-        links = {each for each in self.decisions.all() if patient_id in (each.first, each.second)}
+        links = {each for each in self.links.all() if patient_id in (each.first, each.second)}
         if not links:
             what = "{id} is linked with no other Patient ID."
             raise LocalFault(what, "`meshpacs patient links` shows all.").format(id=patient_id)
@@ -645,18 +645,18 @@ class Patients(Component):
         """Add the links or rejections that a restore has lost."""
         if decisions:
             async with self._changing:
-                await trio.to_thread.run_sync(partial(self.decisions.restore, decisions, same=same))
+                await trio.to_thread.run_sync(partial(self.links.restore, decisions, same=same))
 
     async def follow(self, present: Mapping[PatientLink, Iterable[PatientLink]]) -> None:
         """Move decisions to their patients' present IDs; see `PatientLinks.follow`."""
         if present:
             async with self._changing:
-                await trio.to_thread.run_sync(self.decisions.follow, present)
+                await trio.to_thread.run_sync(self.links.follow, present)
 
     async def take_back(self, is_wanted: Callable[[PatientLink], bool], by: str) -> int:
         """Remove some links and rejections, and return their number."""
         async with self._changing:
-            removed = await trio.to_thread.run_sync(self.decisions.remove, is_wanted)
+            removed = await trio.to_thread.run_sync(self.links.remove, is_wanted)
         for each in removed:
             self._note(each.first, each.second, DECISIONS[None])
             log.info("patient_numbers_unlinked", by=by)
@@ -665,7 +665,7 @@ class Patients(Component):
     async def remove_names(self, decisions: Collection[PatientLink]) -> None:
         """Remove the names and birth dates from decisions about an erased patient."""
         async with self._changing:
-            await trio.to_thread.run_sync(self.decisions.remove_names, decisions)
+            await trio.to_thread.run_sync(self.links.remove_names, decisions)
         for each in decisions:
             self._note(each.first, each.second, "an erasure ended the decision about")
 
@@ -674,7 +674,7 @@ class Patients(Component):
     ) -> None:
         """Take over the decisions in an old home's file; see `PatientLinks.adopt`."""
         async with self._changing:
-            await trio.to_thread.run_sync(self.decisions.adopt, file, is_removed, erased)
+            await trio.to_thread.run_sync(self.links.adopt, file, is_removed, erased)
 
     def _note(self, one: PatientId, other: PatientId, what: str) -> None:
         for patient, compared in dict.fromkeys(((one, other), (other, one))):

@@ -50,7 +50,7 @@ async def _priors(patients: Patients, names: Names, *, study_uid: str) -> object
 
 @ROUTES.add("GET /v1/patients/links")
 async def _patient_links(patients: Patients) -> object:
-    return {"links": patients.decisions.all(), "rejected": patients.decisions.rejected()}
+    return {"links": patients.links.all(), "rejected": patients.links.rejected()}
 
 
 @ROUTES.add("POST /v1/patients/link")

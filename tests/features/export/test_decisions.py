@@ -72,7 +72,7 @@ async def test_each_kind_of_decision_holds_after_an_import_elsewhere(mesh, tmp_p
         assert [(e.study_uid, e.reason) for e in await new.holds.holds()] == [
             ("1.2.3.6", "case 1,-2")
         ]
-        assert len(new.patients.decisions.all()) == 1
+        assert len(new.patients.links.all()) == 1
     assert "=no study" in {each.patient.number for each in new.opt_outs.entries()}
     assert {e.patient.number for e in new.restrictions.entries() if e.is_withdrawal} == {"P5"}
 
@@ -119,7 +119,7 @@ async def test_no_decision_reaches_another_person_with_the_same_patient_id(mesh,
         "a different name" in each for each in await decisions.take_over(rows, "", is_named=True)
     )
     assert (new.restrictions.entries(), new.opt_outs.entries()) == ((), ())
-    assert (await new.consents.all(), new.patients.decisions.all()) == ([], ())
+    assert (await new.consents.all(), new.patients.links.all()) == ([], ())
 
     assert not any((await decisions.check(rows, "OLD")).reasons)
     assert await import_export(sued, out, "OLD") == []
@@ -138,7 +138,7 @@ async def test_a_rejected_match_is_exported_with_both_patients_and_ends_no_link(
     assert (await export(nord, tmp_path / "out")).decisions == 1
     await patients.decide("1.2.3.1", "1.2.3.2", "Eva", same=True)
     assert await import_export(nord, tmp_path / "out", is_named=True) == [Kind.REJECTION]
-    assert len(patients.decisions.all()) == 1
+    assert len(patients.links.all()) == 1
 
 
 @pytest.mark.expensive
@@ -321,7 +321,7 @@ async def test_the_links_of_a_request_are_written_once(mesh):
     rows.append(Decision(Kind.REJECTION, "B1", other_patient_id="A1"))
     reasons = await node.exported_decisions.take_over(rows, "", is_named=True)
     assert ({*reasons[:-1]}, reasons[-1][:31]) == ({""}, "Staff have decided the opposite")
-    assert (len(node.patients.decisions.all()), node.patients.decisions.revision) == (50, 1)
+    assert (len(node.patients.links.all()), node.patients.links.revision) == (50, 1)
 
 
 async def test_zeros_that_only_the_new_images_reveal_stop_the_import(mesh, tmp_path, monkeypatch):

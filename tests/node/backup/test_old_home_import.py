@@ -236,6 +236,6 @@ async def test_the_links_in_a_backup_do_not_bring_back_the_name_of_an_erased_pat
         await save(old, tmp_path / "backup")
         await old.service.erasures.erase("1.1", "requested", confirmed=True)
         new = await imported_after_joining_again(mesh, nord, old, tmp_path / "backup")
-        assert len(new.service.patients.decisions.all()) == 2
+        assert len(new.service.patients.links.all()) == 2
         assert not has_anna(new)
         assert BELA["PatientBirthDate"] in new.home.patient_links_file.read_text()

@@ -47,7 +47,7 @@ async def test_a_decision_follows_the_owners_correction_without_a_copy(mesh, sam
     await send(sued, image(PRIOR, PatientID="K-8"))
     patients = nord.service.patients
     await patients.decide(OWN, PRIOR, "dora", same=same)
-    stored = patients.decisions.all if same else patients.decisions.rejected
+    stored = patients.links.all if same else patients.links.rejected
     await correct(sued, PRIOR, {PATIENT_ID: "K-9"})
     await until(lambda: stored()[-1].second == PatientId("K-9", "SUED"))
     assert (await patients.match(OWN, PRIOR)).relation is relation

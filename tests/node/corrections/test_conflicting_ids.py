@@ -16,7 +16,7 @@ CD = [changed(file, PatientID="4711", PatientName="Muster^Berta") for file in IM
 
 
 def links(node):
-    return [{str(link.first), str(link.second)} for link in node.service.patients.decisions.all()]
+    return [{str(link.first), str(link.second)} for link in node.service.patients.links.all()]
 
 
 @pytest.mark.parametrize(

@@ -191,7 +191,7 @@ async def test_linked_numbers_are_one_person_until_they_are_unlinked(tmp_path):
     assert await uids_with(after_restart, here) == ["1.1", "1.2"]
     assert await uids_with(after_restart, there) == ["1.1", "1.2"]
     assert after_restart.person(there).numbers == (numbers[1], PatientId("4711", "NORD"))
-    (link,) = after_restart.decisions.all()
+    (link,) = after_restart.links.all()
     assert link.by == "eva"
 
     assert (

@@ -150,7 +150,7 @@ async def test_a_rejected_match_is_not_taken_for_a_renamed_patient(three):
     (study,) = (await search(three.west, ANNA[0])).matches
     anna = patient_in(study.record)
     twin = replace(anna, patient_name="Muster^Ana")
-    three.west.service.patients.decisions.decide(anna, twin, "dora", same=False)
+    three.west.service.patients.links.decide(anna, twin, "dora", same=False)
     await receive(three.west, image(STUDY, ANA, number=2))
     assert {*(await retrieve(three.west, "Muster-7", "WEST")).instances} == images(1)
     result, arrived = await move_to_shared_ae(three.west, three.sued)
@@ -188,7 +188,7 @@ async def test_a_rejected_namesake_is_not_retrieved(three):
     await receive(three.sued, image(STUDY, ANNA, "8", number=2))
     await three.west.fetch(STUDY)
     both = (await search(three.west, ANNA[0])).matches
-    decisions = three.west.service.patients.decisions
+    decisions = three.west.service.patients.links
     decisions.decide(*(patient_in(each.record) for each in both), "dora", same=False)
     assert {*(await retrieve(three.west, "Muster-7", "WEST")).instances} == images(1)
 

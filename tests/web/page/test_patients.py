@@ -232,7 +232,7 @@ async def test_all_links_of_a_patient_id_are_removed_by_its_number(nord, tmp_pat
     person, number = await browser(nord, tmp_path), {"number": "K-8", "issuer": "SUED"}
     await person.post("/patients/1.1/link", number)
     assert (await person.post("/patients/1.1/unlink", number)).status == 303
-    assert not nord.patients.decisions.all()
+    assert not nord.patients.links.all()
 
 
 async def test_a_patient_without_a_study_here_cannot_be_corrected(nord, tmp_path):

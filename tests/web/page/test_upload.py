@@ -67,7 +67,7 @@ async def test_a_foreign_number_keeps_its_issuer_and_can_be_linked(browser):
     linked = await browser.post("/upload/link", {"answer": answer})
     assert "9 at Klinik Sued" in linked.json["words"]
     patients = browser.node.patients
-    numbers = patients.decisions.linked_ids(parse_patient_id("7^^^NORD"))[1:]
+    numbers = patients.links.linked_ids(parse_patient_id("7^^^NORD"))[1:]
     assert [str(number) for number in numbers] == ["9^^^Klinik Sued"]
 
 

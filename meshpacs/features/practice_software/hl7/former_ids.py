@@ -69,7 +69,7 @@ async def _join(
         new += *_with_issuers(node, present), *await _in_orders(node, present)
     else:  # another issuer matters only once modalities have written both
         old = [*studied]
-    decisions = node.patients.decisions
+    decisions = node.patients.links
     pairs = [(one, other) for one, other in product(old, new) if one.patient_id != other.patient_id]
     verdicts = {decisions.between(*each) for each in pairs}
     if False in verdicts or None not in verdicts:
@@ -100,7 +100,7 @@ async def _join(
 async def _link(node: NodeService, pairs: Collection[tuple[StudyPatient, StudyPatient]]) -> bool:
     """Link these patients. False if the clinic has no issuer, or too many links."""
     patients = node.patients
-    if not patients.own_issuer or len(patients.decisions.all()) >= MOST_LINKS:
+    if not patients.own_issuer or len(patients.links.all()) >= MOST_LINKS:
         return False
     links = [NewDecision(one, other, acting_user().name, same=True) for one, other in pairs]
     return not any(await patients.add_decisions(links))

@@ -201,7 +201,7 @@ class Filing(Component):
 
     def revision(self) -> object:
         """A value that changes with each correction, move and confirmed match."""
-        return self._context.revision.now(), self._node.patients.decisions.all()
+        return self._context.revision.now(), self._node.patients.links.all()
 
     async def has_several_charts(self, study: OwnStudy, opened: OpenStudy) -> bool:
         """Whether a study is mixed, or was received here under Patient IDs that are not linked.

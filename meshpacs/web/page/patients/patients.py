@@ -72,15 +72,15 @@ class PatientViews(Views):
     async def unlink(self, request: Request) -> Response:
         """Undo one `decision`, or remove all links of a Patient ID."""
         form, by = await read_form(request), caller_of(request).name
-        links = len(self._patients.decisions.all())
+        links = len(self._patients.links.all())
         if "decision" in form:
-            stored = *self._patients.decisions.all(), *self._patients.decisions.rejected()
+            stored = *self._patients.links.all(), *self._patients.links.rejected()
             chosen = [each for each in stored if str(each.at_us) == form["decision"]]
             view = await self._node.linked_patients.take_back(chosen, by)
         else:
             view = await self._node.linked_patients.unlink(_patient_id_in(form), by)
         findings = [*unlink_findings(view)]
-        if len(self._patients.decisions.all()) < links:
+        if len(self._patients.links.all()) < links:
             note = relabelled_images_note(self._node.context.home.ae_registry_file)
             findings += await trio.to_thread.run_sync(list, note)
         if findings:
@@ -138,7 +138,7 @@ class PatientViews(Views):
         )
 
     def _decided(self, person: Person) -> list[_Decided]:
-        node, decisions = self._node, self._patients.decisions
+        node, decisions = self._node, self._patients.links
 
         def shown(decision: PatientLink, other: Known, *, same: bool) -> _Decided:
             names = readable_names(other.patient_name) if isinstance(other, StudyPatient) else ()

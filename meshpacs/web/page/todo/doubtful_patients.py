@@ -33,7 +33,7 @@ def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
             by_id.setdefault(patient.number, {})[patient] = uid
     for newest in by_id.values():
         for one, other in combinations(newest, 2):
-            is_undecided = node.patients.decisions.decision(one, other) is Decision.NONE
+            is_undecided = node.patients.links.decision(one, other) is Decision.NONE
             if is_undecided and newest[one] != newest[other] and contradicts(one, other):
                 may_be_same = not compare(one, other, Ids.ONE_ISSUER).is_other
                 yield Doubt((newest[one], newest[other]), may_be_same)

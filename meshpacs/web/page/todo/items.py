@@ -55,7 +55,7 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
     read, archive = node.context.executor.read, node.context.archive
     practice = await waiting.waiting(node, node.practice_software.hl7_senders)
     items = Items(
-        mixed=await read(archive.split_studies.with_two_patients, node.patients.decisions.decision),
+        mixed=await read(archive.split_studies.with_two_patients, node.patients.links.decision),
         doubts=await read(lambda: [*doubtful_patients(node)]),
         proposals=practice.proposals,
         refused=practice.refused,

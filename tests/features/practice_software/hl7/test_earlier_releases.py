@@ -124,7 +124,7 @@ async def test_one_id_that_has_got_an_issuer_is_linked_once_studies_differ(clini
     pid = TWO_IDS.replace("E9", "4711")
     await clinic.add_study("1.1")
     await clinic.accept(order(pid=pid))
-    assert clinic.node.patients.decisions.all() == ()
+    assert clinic.node.patients.links.all() == ()
     await clinic.add_study("1.2", person=STORED | {"IssuerOfPatientID": "PRAXIS"})
     await clinic.accept(order("SC", pid=pid))
     await assert_one_patient(clinic)
@@ -135,7 +135,7 @@ async def test_a_former_id_that_the_patient_never_had_changes_nothing(clinic):
     await clinic.add_study("1.1", "E9", {"PatientName": "Fremd^Otto"})
     await clinic.accept(order("NW", "P2", pid=TWO_IDS))
     assert {each.patient_id for each in clinic.entries()} == {"4711"}
-    assert (clinic.node.patients.decisions.all(), await clinic.store.proposals()) == ((), [])
+    assert (clinic.node.patients.links.all(), await clinic.store.proposals()) == ((), [])
 
 
 @pytest.mark.parametrize("obstacle", ["twin", "limit"])
@@ -146,7 +146,7 @@ async def test_staff_decide_where_a_link_is_unsafe_or_impossible(clinic, monkeyp
     else:
         monkeypatch.setattr(former_ids, "MOST_LINKS", 0)
     await clinic.accept(order(pid=TWO_IDS))
-    assert clinic.node.patients.decisions.all() == ()
+    assert clinic.node.patients.links.all() == ()
     (own,) = (e for e in await clinic.store.proposals() if "Anna" in e.old.patient_name)
     await confirm(clinic.node, own.name)
     await clinic.add_study("1.2")
@@ -164,7 +164,7 @@ async def test_a_message_overrules_no_decision_of_staff(clinic, decision):
     else:
         await patients.decide("1.1", "1.2", "staff", same=False)
     await clinic.accept(order("NW", "P2", pid=TWO_IDS))
-    assert (patients.decisions.all(), await clinic.store.proposals()) == ((), [])
+    assert (patients.links.all(), await clinic.store.proposals()) == ((), [])
 
 
 async def test_an_invalid_birth_date_is_not_proposed(clinic):

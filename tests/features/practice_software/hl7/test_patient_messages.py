@@ -58,7 +58,7 @@ async def test_a_new_id_corrects_and_a_merge_also_links(clinic, event, links):
     await confirm(clinic.node, (await clinic.store.proposals())[0].name)
     assert (await clinic.node.patients.match("1.1", "1.2")).relation == "same"
     assert (await patient(clinic)).number == "9"
-    assert len(clinic.node.patients.decisions.all()) == links
+    assert len(clinic.node.patients.links.all()) == links
     await clinic.accept(order("CA", pid=new))
 
 

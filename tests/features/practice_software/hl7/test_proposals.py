@@ -342,12 +342,12 @@ async def test_a_decision_follows_a_new_id_and_name_until_the_undo(clinic, event
     await clinic.add_study()
     await clinic.add_study("1.2", "K-8", BELA | {"IssuerOfPatientID": "CD"}, "B1")
     await patients.decide("1.1", "1.2", "Eva", same=same)
-    before = patients.decisions.all(), patients.decisions.rejected()
+    before = patients.links.all(), patients.links.rejected()
     await clinic.accept(change(event))
     await confirm(clinic)
     assert (await patients.match("1.2", "1.1")).relation == relation
     await clinic.node.patient_corrections.correct("1.1", "", None, confirmed=True)
-    assert (patients.decisions.all(), patients.decisions.rejected()) == before
+    assert (patients.links.all(), patients.links.rejected()) == before
 
 
 async def test_a_merge_of_0_5_0_changes_no_study_and_its_survivor_can_be_merged(clinic):
