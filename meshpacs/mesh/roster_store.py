@@ -312,7 +312,7 @@ class RosterStore(Component):
     def _current_records(self) -> list[tuple[Kind, bytes]]:
         roster = self._everything()
         known = with_kinds(roster.entries, roster.admissions, roster.records)
-        self._not_in_roster = [each for each in self._not_in_roster if each not in known]
+        self._not_in_roster = [record for record in self._not_in_roster if record not in known]
         return known + self._not_in_roster
 
     def _append(self, records: list[tuple[Kind, bytes]]) -> None:

@@ -326,8 +326,8 @@ async def _answer_chunks(
     while wanted := leaves.next():
         batch = list(leaves.answers(request.request, await source.chunks(wanted)))
         if compressor.gains(*offer):
-            for each in batch:  # each leaves as soon as it is compressed
-                await answers.send([await compressed(each) if isinstance(each, Chunk) else each])
+            for reply in batch:  # each leaves as soon as it is compressed
+                await answers.send([await compressed(reply) if isinstance(reply, Chunk) else reply])
         else:
             await answers.send(batch)
 

@@ -49,9 +49,9 @@ def read_stored(stored: bytes) -> tuple[bytes, ...]:
 def newest_versions(manifests: Iterable[Manifest]) -> dict[NodeId, Manifest]:
     """Each origin's manifest with the highest version number; the first, if several have it."""
     newest: dict[NodeId, Manifest] = {}
-    for each in manifests:
-        if each.origin not in newest or each.version > newest[each.origin].version:
-            newest[each.origin] = each
+    for manifest in manifests:
+        if manifest.origin not in newest or manifest.version > newest[manifest.origin].version:
+            newest[manifest.origin] = manifest
     return newest
 
 
@@ -66,7 +66,7 @@ def since_last_erasure(
     for origin, newest in newest_versions(manifests).items():
         largest_gap = MAX_FORGOTTEN if is_updated(origin) else SKIPPED_BY_OLDER_ERASURES
         oldest[origin] = newest.version - largest_gap
-    return [each for each in manifests if each.version >= oldest[each.origin]]
+    return [manifest for manifest in manifests if manifest.version >= oldest[manifest.origin]]
 
 
 def competing_parts(
@@ -78,10 +78,10 @@ def competing_parts(
     one, because an origin removes an instance from its manifest when the last copy is deleted.
     """
     newest = newest_versions(manifests)
-    others = [each for each in manifests if each != newest[each.origin]]
+    others = [manifest for manifest in manifests if manifest != newest[manifest.origin]]
     if not others:
         return {}
-    listed = {entry.sop_uid for each in newest.values() for entry in each.entries}
+    listed = {entry.sop_uid for manifest in newest.values() for entry in manifest.entries}
     parts = {}
     for other in sorted(others, key=lambda each: -each.version):
         # Their new owner may have erased these series, which this version's marks do not show.
@@ -95,7 +95,9 @@ def competing_parts(
         if entries:
             listed.update(entry.sop_uid for entry in entries)
             series = {entry.series_uid for entry in entries}
-            marks = tuple(each for each in other.additions or () if each.series_uid in series)
+            marks = tuple(
+                addition for addition in other.additions or () if addition.series_uid in series
+            )
             parts[other] = replace(other, entries=entries, additions=marks or None)
     return parts
 
@@ -109,7 +111,9 @@ def counting_parts(
 
 def joined(newest: Manifest, part: Manifest) -> Manifest:
     """A manifest with the entries and marks of one of its `competing_parts`. It is not signed."""
-    marks = {each.series_uid: each for one in (part, newest) for each in one.additions or ()}
+    marks = {
+        addition.series_uid: addition for one in (part, newest) for addition in one.additions or ()
+    }
     return replace(
         newest,
         entries=tuple(sorted((*newest.entries, *part.entries))),
@@ -118,4 +122,4 @@ def joined(newest: Manifest, part: Manifest) -> Manifest:
 
 
 def _added_series(manifest: Manifest) -> set[str]:
-    return {each.series_uid for each in manifest.additions or () if each.owners}
+    return {addition.series_uid for addition in manifest.additions or () if addition.owners}

@@ -157,7 +157,9 @@ class Fetch:
     def present(self) -> tuple[InstanceEntry, ...]:
         """The selected entries that were in the archive before."""
         wanted = contents_of(self._goal.wanted)
-        return tuple(e for e in self._goal.entries if (e.sop_uid, e.content) not in wanted)
+        return tuple(
+            entry for entry in self._goal.entries if (entry.sop_uid, entry.content) not in wanted
+        )
 
     @property
     def holdings(self) -> dict[NodeId, tuple[InstanceEntry, ...]]:
@@ -290,8 +292,14 @@ class Fetch:
             size = sum(entry.size_bytes for entry in entries)
             if not missing:
                 return _Goal(entries, others, (), {}, size), (len(entries), size)
-            wanted = tuple(e for e in (*entries, *others) if (e.sop_uid, e.content) in missing)
-            present = [e.size_bytes for e in entries if (e.sop_uid, e.content) not in missing]
+            wanted = tuple(
+                entry for entry in (*entries, *others) if (entry.sop_uid, entry.content) in missing
+            )
+            present = [
+                entry.size_bytes
+                for entry in entries
+                if (entry.sop_uid, entry.content) not in missing
+            ]
             goal = _Goal(entries, others, wanted, {}, size)
             for aside, some in ((False, entries), (True, others)):
                 if contents_of(some) & missing:
@@ -345,7 +353,9 @@ class Fetch:
             DiskFull: there is not enough space for the others.
         """
         goal, uid = self._goal, self.selection.study_uid
-        staged = contents_of(e for _, stage in goal.stages.values() for e in stage.entries())
+        staged = contents_of(
+            entry for _, stage in goal.stages.values() for entry in stage.entries()
+        )
         present: set[Digest] = set()
         missing_bytes = 0
         for entry in goal.wanted:
@@ -398,7 +408,9 @@ class Fetch:
         goal, sessions = self._goal, self._sessions
         archive, uid = self._services.archive, self.selection.study_uid
         staged = contents_of(self.stored)
-        missing = tuple(e for e in goal.wanted if (e.sop_uid, e.content) not in staged)
+        missing = tuple(
+            entry for entry in goal.wanted if (entry.sop_uid, entry.content) not in staged
+        )
         if missing:
             self._check_missing(missing)
         received = [manifests.signed for manifests, _ in sessions.manifests.values()]
@@ -434,8 +446,8 @@ class Fetch:
             took_us=round((trio.current_time() - began_s) * 1_000_000),
             unheard=tuple(sorted({*self._located.unheard, *self._may_have_more()})),
             names=dict(self._services.names()),
-            absences=tuple(each.absence.what for each in members if each.absence),
-            covered=tuple(each.node for each in members if each.is_covered),
+            absences=tuple(member.absence.what for member in members if member.absence),
+            covered=tuple(member.node for member in members if member.is_covered),
         )
         log.info(
             "fetch_done",
@@ -458,7 +470,10 @@ class Fetch:
         listed = {entry.sop_uid for entry in self._goal.entries}
         for holder in self._late:
             answer = self._sessions.manifests.get(holder)
-            if answer is None or {e.sop_uid for e in self.selection.of(answer[1].held)} - listed:
+            if (
+                answer is None
+                or {entry.sop_uid for entry in self.selection.of(answer[1].held)} - listed
+            ):
                 yield holder
 
     def _check_missing(self, missing: tuple[InstanceEntry, ...]) -> None:
@@ -500,7 +515,7 @@ class Fetch:
         """Raise if no member has the study, and a member reports that it has lost it."""
         located = self._located
         members = () if located.report is None or located.holders else located.report.members
-        if lost_at := [self._services.name(each.node) for each in members if each.lost]:
+        if lost_at := [self._services.name(member.node) for member in members if member.lost]:
             raise StudyLost(
                 "The study {uid} was lost at {names}, and no clinic that answered has it.",
                 "Search for the patient by family name, given name and birth date. If that finds "
@@ -563,7 +578,7 @@ class Fetch:
             uid=self.selection.study_uid, names=self._names(silent),
         )  # fmt: skip
         return NoHolderFound(
-            joined(what, *(each.absence.what for each in members if each.absence)),
+            joined(what, *(member.absence.what for member in members if member.absence)),
             "See `meshpacs peers`; fetch again when they are back.",
             silent=len(silent),
         )

@@ -60,7 +60,11 @@ def shares(manifest: Manifest) -> list[Manifest]:
 
     Additions get their owner's origin and version, as if that node had listed them.
     """
-    owners = {each.series_uid: each.owners for each in manifest.additions or () if each.owners}
+    owners = {
+        addition.series_uid: addition.owners
+        for addition in manifest.additions or ()
+        if addition.owners
+    }
     if not owners:
         return [manifest]
     signer = ((manifest.origin, manifest.version),)
@@ -76,8 +80,10 @@ def shares(manifest: Manifest) -> list[Manifest]:
 
 def added_entries(manifest: Manifest) -> tuple[InstanceEntry, ...]:
     """The entries of a manifest that are additions."""
-    series = {each.series_uid for each in manifest.additions or () if each.owners}
-    return tuple(e for e in manifest.entries if e.series_uid in series) if series else ()
+    series = {addition.series_uid for addition in manifest.additions or () if addition.owners}
+    return (
+        tuple(entry for entry in manifest.entries if entry.series_uid in series) if series else ()
+    )
 
 
 class SignedManifest(Frozen):
@@ -155,7 +161,7 @@ def read_body(body: Buffer) -> Manifest:
             raise Malformed(f"Manifest.entries[{number}] is out of order or comes twice.")
         if entry.size_bytes > MAX_INSTANCE_BYTES:
             raise Malformed(f"Manifest.entries[{number}].size_bytes exceeds {MAX_INSTANCE_BYTES}.")
-    if any(len(each.owners) > MAX_OWNERS for each in manifest.additions or ()):
+    if any(len(addition.owners) > MAX_OWNERS for addition in manifest.additions or ()):
         raise Malformed(f"Manifest.additions has a series with more than {MAX_OWNERS} owners.")
     if manifest.results and not {*manifest.results} <= {entry.root for entry in entries}:
         raise Malformed("Manifest.results has a root that no entry has.")

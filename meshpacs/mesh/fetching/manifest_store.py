@@ -142,7 +142,7 @@ class ManifestStore(Component):
     def signed(self, study_uid: str, *, update_own: bool = True) -> tuple[bytes, ...]:
         """The manifests of `known`, without the bits that say which instances are held here."""
         versions = self._versions(study_uid, update_own=update_own)
-        return tuple(each for each in versions if not self._is_void(self._read(each)[1]))
+        return tuple(version for version in versions if not self._is_void(self._read(version)[1]))
 
     def _versions(self, study_uid: str, *, update_own: bool) -> list[bytes]:
         """A study's signed manifests, including withdrawn ones. An origin's newest comes first."""
@@ -151,7 +151,7 @@ class ManifestStore(Component):
             own = self._update_own(study_uid, stored.get(self._node)) if update_own else None
             if own is not None:
                 stored[self._node] = own
-        return [each for origin in sorted(stored) for each in read_stored(stored[origin][1])]
+        return [version for origin in sorted(stored) for version in read_stored(stored[origin][1])]
 
     def kept(self, study_uid: str, *, update_own: bool = True) -> tuple[Manifest, ...]:
         """The manifests of `known`, decoded, one for each origin, and without erased instances.
@@ -166,8 +166,12 @@ class ManifestStore(Component):
         manifests = self._decoded(self._versions(study_uid, update_own=True))
         held: list[InstanceEntry] = []
         for received, verified in answers:
-            members = {each.origin for each in verified.manifests}
-            manifests += (e for e in self._decoded(received.signed) if e.origin in members)
+            members = {manifest.origin for manifest in verified.manifests}
+            manifests += (
+                manifest
+                for manifest in self._decoded(received.signed)
+                if manifest.origin in members
+            )
             held += verified.held
         # Of two versions with one number the larger is the newer, whichever holder was first.
         manifests.sort(key=lambda each: each.entries, reverse=True)
@@ -184,7 +188,9 @@ class ManifestStore(Component):
         if not competing_parts(manifests):
             return set()
         roots = self._hidden(study_uid)
-        hidden = (entry for each in manifests for entry in each.entries if entry.root in roots)
+        hidden = (
+            entry for manifest in manifests for entry in manifest.entries if entry.root in roots
+        )
         held = {*elsewhere, *hidden, *self._archive.study_entries(study_uid)}
         return held.difference(self.received(study_uid))
 
@@ -193,14 +199,14 @@ class ManifestStore(Component):
     ) -> tuple[Manifest, ...]:
         """Each origin's newest manifest with its competing versions, without erased instances."""
         found: dict[NodeId, Manifest] = {}
-        for each in counting_parts(manifests, self._held(study_uid, manifests, elsewhere)):
-            if not self._is_void(each):
-                part, newest = self._unerased(each), found.get(each.origin)
-                found[each.origin] = joined(newest, part) if newest else part
+        for manifest in counting_parts(manifests, self._held(study_uid, manifests, elsewhere)):
+            if not self._is_void(manifest):
+                part, newest = self._unerased(manifest), found.get(manifest.origin)
+                found[manifest.origin] = joined(newest, part) if newest else part
         return tuple(found.values())
 
     def _unerased(self, manifest: Manifest) -> Manifest:
-        parts = [(each, self._erased(each.study_uid, each.origin)) for each in shares(manifest)]
+        parts = [(share, self._erased(share.study_uid, share.origin)) for share in shares(manifest)]
         if all(erasure is None for _, erasure in parts):
             return manifest
         left = {
@@ -210,7 +216,9 @@ class ManifestStore(Component):
             for entry in share.entries
             if erasure is None or not erasure.covers(entry.sop_uid, entry.root)
         }
-        return replace(manifest, entries=tuple(e for e in manifest.entries if e in left))
+        return replace(
+            manifest, entries=tuple(entry for entry in manifest.entries if entry in left)
+        )
 
     def stored(self, study_uid: str) -> tuple[Manifest, ...]:
         """All stored manifests of a study, including withdrawn ones. No new version is signed.
@@ -218,7 +226,9 @@ class ManifestStore(Component):
         After the newest of each origin come the parts that only competing versions list.
         """
         stored = self._archive.manifests(study_uid).values()
-        return counting_parts(self._decoded(e for _, row in stored for e in read_stored(row)))
+        return counting_parts(
+            self._decoded(signed for _, row in stored for signed in read_stored(row))
+        )
 
     def is_own(self, signed: bytes) -> bool:
         """Whether this node is the origin of a signed manifest."""
@@ -256,15 +266,29 @@ class ManifestStore(Component):
         with self._lock:
             former = self._archive.manifests(study_uid).get(self._node)
             before = (self._read(former[1])[1].additions if former else None) or ()
-            marks = {e.series_uid: e for e in (*before, *added) if e.series_uid not in own}
+            marks = {
+                addition.series_uid: addition
+                for addition in (*before, *added)
+                if addition.series_uid not in own
+            }
             after = tuple(marks[series] for series in sorted(marks))
             if after == before and not (hidden or unlisted):
                 return
             # A new mark must not bring back what was erased under the former one.
-            erased = {e.series_uid for e in {*before} - {*after} if self._is_erased(study_uid, e)}
+            erased = {
+                addition.series_uid
+                for addition in {*before} - {*after}
+                if self._is_erased(study_uid, addition)
+            }
             valid = self._valid_own(study_uid, former)
-            listed = (e for e in (valid.entries if valid else ()) if e.series_uid not in erased)
-            entries = {e.sop_uid: e for e in (*listed, *hidden, *self.received(study_uid))}
+            listed = (
+                entry
+                for entry in (valid.entries if valid else ())
+                if entry.series_uid not in erased
+            )
+            entries = {
+                entry.sop_uid: entry for entry in (*listed, *hidden, *self.received(study_uid))
+            }
             kept = (entry for entry in entries.values() if entry.sop_uid not in unlisted)
             newest = self._next_version(study_uid, former, kept, after)
             assert newest is not None, "it has or had marks"
@@ -347,8 +371,8 @@ class ManifestStore(Component):
         manifests: list[Manifest] = []
         verified: list[Manifest] = []
         withdrawn = 0
-        for each in received.signed:
-            signed, manifest = self._read(each)
+        for packed in received.signed:
+            signed, manifest = self._read(packed)
             manifests.append(manifest)
             if manifest.study_uid != study_uid:
                 raise PeerFault(f"{short(sender)} sent a manifest of another study.")
@@ -367,7 +391,7 @@ class ManifestStore(Component):
             for number, entry in enumerate(_distinct(manifests))
             if not bits or (number // 8 < len(bits) and bits[number // 8] >> number % 8 & 1)
         )
-        if withdrawn or any(each not in manifests for each in verified):
+        if withdrawn or any(manifest not in manifests for manifest in verified):
             listed = {entry for manifest in verified for entry in manifest.entries}
             held = tuple(entry for entry in held if entry in listed)
         strangers = len(manifests) - len(verified) - withdrawn
@@ -390,9 +414,13 @@ class ManifestStore(Component):
         forks: dict[tuple[NodeId, int], Forked] = {}
         with self._lock:
             stored = self._archive.manifests(study_uid)
-            versions = [self._read(e) for _, row in stored.values() for e in read_stored(row)]
+            versions = [
+                self._read(packed) for _, row in stored.values() for packed in read_stored(row)
+            ]
             before = [manifest for _, manifest in versions]
-            for signed, manifest in (self._read(each) for several in received for each in several):
+            for signed, manifest in (
+                self._read(packed) for several in received for packed in several
+            ):
                 if (
                     all(manifest != known for _, known in versions)
                     and self._is_signed(manifest, signed)
@@ -403,8 +431,12 @@ class ManifestStore(Component):
                     versions.append((signed, manifest))
             if len(versions) > len(stored):
                 # A valid competing version stays even if its instances are lost for a while.
-                valid = (e for e in competing_parts(before).values() if not self._is_void(e))
-                rows = self._rows(study_uid, versions, chain(coming, *(e.entries for e in valid)))
+                valid = (
+                    part for part in competing_parts(before).values() if not self._is_void(part)
+                )
+                rows = self._rows(
+                    study_uid, versions, chain(coming, *(part.entries for part in valid))
+                )
                 for origin, row in rows.items():
                     if row != stored.get(origin):
                         self._archive.keep_manifest(study_uid, origin, *row, again=True)
@@ -421,7 +453,9 @@ class ManifestStore(Component):
         competing = competing_parts([*packed], self._held(study_uid, [*packed], coming))
         rows = {}
         for origin, newest in newest_versions(packed).items():
-            others = [packed[e] for e in competing if e.origin == origin and origin != self._node]
+            others = [
+                packed[part] for part in competing if part.origin == origin and origin != self._node
+            ]
             rows[origin] = newest.version, write_stored(packed[newest], others)
         return rows
 
@@ -429,7 +463,7 @@ class ManifestStore(Component):
         self, study_uid: str, stored: Iterable[bytes], *, withdrawn: bool = False
     ) -> None:
         """Like `keep`, for manifests as an archive has stored them, with competing versions."""
-        versions = [each for row in stored for each in read_stored(row)]
+        versions = [signed for row in stored for signed in read_stored(row)]
         parts = competing_parts(self._decoded(versions)).values()
         coming = (entry for part in parts for entry in part.entries)
         self.keep(study_uid, [versions], withdrawn=withdrawn, coming=coming)
@@ -448,7 +482,7 @@ class ManifestStore(Component):
             former = self._archive.manifests(study_uid).get(self._node)
             known = self._valid_own(study_uid, former)
             forgotten: list[tuple[int, bytes]] = []
-            for packed in (each for received, _ in answers for each in received.signed):
+            for packed in (signed for received, _ in answers for signed in received.signed):
                 signed, manifest = self._read(packed)
                 if (
                     manifest.origin == self._node
@@ -458,12 +492,16 @@ class ManifestStore(Component):
                     and self._is_signed(manifest, signed)
                 ):
                     forgotten.append((manifest.version, packed))
-            overtaken = [e for _, verified in answers for e in self.overtaken(study_uid, verified)]
+            overtaken = [
+                part for _, verified in answers for part in self.overtaken(study_uid, verified)
+            ]
             if not (forgotten or overtaken):
                 return
-            newer = (self._valid_own(study_uid, each) for each in sorted(forgotten))
-            listed = [each for each in (*overtaken, known, *newer) if each]
-            marks = {e.series_uid: e for one in listed for e in one.additions or ()}
+            newer = (self._valid_own(study_uid, version) for version in sorted(forgotten))
+            listed = [manifest for manifest in (*overtaken, known, *newer) if manifest]
+            marks = {
+                addition.series_uid: addition for one in listed for addition in one.additions or ()
+            }
             for one in listed:  # ownership comes first
                 for series in _unmarked_series(one):
                     marks.pop(series, None)
@@ -482,13 +520,15 @@ class ManifestStore(Component):
 
         This node has forgotten those versions in a restore, and has signed more versions since.
         """
-        if all(each.origin != self._node for each in theirs.manifests):
+        if all(manifest.origin != self._node for manifest in theirs.manifests):
             return []
         known = self._valid_own(study_uid, self._archive.manifests(study_uid).get(self._node))
         if known is None:
             return []
         parts = competing_parts([known, *theirs.manifests], {*theirs.held}).values()
-        return [e for e in parts if e.origin == self._node and e.version < known.version]
+        return [
+            part for part in parts if part.origin == self._node and part.version < known.version
+        ]
 
     def list_held(self, study_uid: str) -> None:
         """Add to this node's manifest the fetched instances that no manifest lists any more.
@@ -515,9 +555,9 @@ class ManifestStore(Component):
 
     def _sign(self, manifest: Manifest) -> bytes:
         """Sign a manifest, with the marks of the programs' results among its entries."""
-        results = {each.root for each in self._archive.program_results(manifest.entries)}
+        results = {entry.root for entry in self._archive.program_results(manifest.entries)}
         if manifest.results:
-            results |= {*manifest.results} & {each.root for each in manifest.entries}
+            results |= {*manifest.results} & {entry.root for entry in manifest.entries}
         if results:
             # `additions` comes before `results`, so None would be written as msgpack's nil. The
             # script that verifies a shared study in the browser refuses nil, in older releases too.
@@ -527,7 +567,10 @@ class ManifestStore(Component):
 
     def _is_void(self, manifest: Manifest) -> bool:
         """Whether every share of a manifest is withdrawn."""
-        return all(self.is_withdrawn(e.study_uid, e.origin, e.version) for e in shares(manifest))
+        return all(
+            self.is_withdrawn(share.study_uid, share.origin, share.version)
+            for share in shares(manifest)
+        )
 
     def is_withdrawn(self, study_uid: str, origin: NodeId, version: int) -> bool:
         """Whether the origin has erased the instances that this version of its manifest lists."""
@@ -541,7 +584,7 @@ class ManifestStore(Component):
         )
 
     def _decoded(self, signed: Iterable[bytes]) -> list[Manifest]:
-        return [self._read(each)[1] for each in signed]
+        return [self._read(packed)[1] for packed in signed]
 
     def _read(self, packed: bytes) -> tuple[SignedManifest, Manifest]:
         signed = read_signed(packed)
@@ -555,7 +598,7 @@ class ManifestStore(Component):
 
 def _fork(new: Manifest, known: Iterable[tuple[SignedManifest, Manifest]]) -> Forked | None:
     """The fork that a new manifest reveals, if it does not continue its origin's newest version."""
-    if not (versions := [each for each in known if each[1].origin == new.origin]):
+    if not (versions := [version for version in known if version[1].origin == new.origin]):
         return None
     signed, newest = max(versions, key=lambda each: each[1].version)
     try:
@@ -566,7 +609,7 @@ def _fork(new: Manifest, known: Iterable[tuple[SignedManifest, Manifest]]) -> Fo
 
 
 def _unmarked_series(manifest: Manifest) -> set[str]:
-    marked = {each.series_uid for each in manifest.additions or ()}
+    marked = {addition.series_uid for addition in manifest.additions or ()}
     return {entry.series_uid for entry in manifest.entries} - marked
 
 

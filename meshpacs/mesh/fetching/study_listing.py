@@ -36,14 +36,16 @@ def list_study(
     """
     archive, uid = services.archive, selection.study_uid
     study = union(manifests)
-    services.correct(uid, {share.origin for each in manifests for share in shares(each)})
+    services.correct(uid, {share.origin for manifest in manifests for share in shares(manifest)})
     stored = archive.study_entries(uid)
     listed = {entry.sop_uid for entry in study.entries}
     unlisted = [entry for entry in stored if entry.sop_uid not in listed]
     entries = selection.of((*study.entries, *unlisted))
     if passed_on := _passed_on_series(manifests):
         here = {entry.sop_uid: entry for entry in stored if entry.series_uid in passed_on}
-        entries = tuple(e if can_fetch(e) else here.get(e.sop_uid, e) for e in entries)
+        entries = tuple(
+            entry if can_fetch(entry) else here.get(entry.sop_uid, entry) for entry in entries
+        )
     others = selection.of(entry for conflict in study.conflicts for entry in conflict.others)
     missing = contents_of({*entries, *others}.difference(stored))
     if missing:

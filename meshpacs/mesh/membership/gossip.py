@@ -134,10 +134,10 @@ class RosterGossip:
                 answer = self._answer(message, known)
                 # The control link compares the records, and equal heads would bring the same ones.
                 if direct and (peer in neighbours or message == self._requested):
-                    answer = tuple(each for each in answer if not isinstance(each, Digests))
+                    answer = tuple(reply for reply in answer if not isinstance(reply, Digests))
                 elif isinstance(answer[-1], Digests):
                     self._requested = message
-                return [send(peer, each) for each in answer], False
+                return [send(peer, reply) for reply in answer], False
             case Digests():
                 lacking = self.roster.lacking(message)
                 return [send(peer, news) for news in lacking.messages()], False
@@ -193,8 +193,8 @@ class RosterGossip:
         signer. The others ask for them when they see the new `Heads`.
         """
         known = filter(None, map(self.roster.record, self.members()))
-        announced = {each.packed for each in known if each.record.holder_sets}
-        return tuple(each for each in records if each not in announced)
+        announced = {signed.packed for signed in known if signed.record.holder_sets}
+        return tuple(record for record in records if record not in announced)
 
     def _other_branch(self, source: _Neighbour, news: RosterItems) -> RosterItems:
         """The founders' entries that the neighbour who sent `news` lacks.

@@ -19,18 +19,18 @@ class SeenQueries:
 
     def __init__(self, limit: int = MAX_REMEMBERED_QUERIES) -> None:
         """Remember at most `limit` ids; the oldest is forgotten first."""
-        self._best: OrderedDict[QueryId, int] = OrderedDict()
+        self._largest_ttls: OrderedDict[QueryId, int] = OrderedDict()
         self._limit = limit
 
-    def best(self, query_id: QueryId) -> int | None:
+    def largest_ttl(self, query_id: QueryId) -> int | None:
         """Return the largest TTL with which this query has arrived; None if it is new."""
-        return self._best.get(query_id)
+        return self._largest_ttls.get(query_id)
 
     def add(self, query_id: QueryId, ttl: int) -> None:
         """Remember an accepted copy of a query. Its TTL exceeds that of all earlier copies."""
-        self._best[query_id] = ttl
-        if len(self._best) > self._limit:
-            self._best.popitem(last=False)
+        self._largest_ttls[query_id] = ttl
+        if len(self._largest_ttls) > self._limit:
+            self._largest_ttls.popitem(last=False)
 
 
 class _Window(Mutable):

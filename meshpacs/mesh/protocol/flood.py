@@ -25,7 +25,7 @@ from meshpacs.mesh.protocol.effects import Effect, Send
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part, Receipts
 from meshpacs.mesh.protocol.neighbours import FailureDetector, Neighbour, Neighbours
 from meshpacs.mesh.protocol.pruning import Pruning
-from meshpacs.mesh.protocol.query_traces import AcceptedCopy, QueryTraces
+from meshpacs.mesh.protocol.query_traces import AcceptedAsk, QueryTraces
 from meshpacs.mesh.protocol.receipts import RECEIPT_BYTES
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.mesh.protocol.timers import Timers
@@ -154,7 +154,7 @@ class Flood:
                 elif neighbour.awaits_roster:
                     self._add_unreached(wave, neighbour.node)
         children, left_out = tuple(wave.children.values()), len(pruned) - (parent in pruned)
-        step = AcceptedCopy(parent, ask.hops, ask.ttl, children, wave.unreached, left_out)
+        step = AcceptedAsk(parent, ask.hops, ask.ttl, children, wave.unreached, left_out)
         self.traces.add(query_id, body.origin, step, now, has_ttl=has_ttl)
         return number, effects + self._end_if_done(number, wave)
 
@@ -187,7 +187,7 @@ class Flood:
         number = branches.open.get(token) if branches else None
         return None if number is None else self._waves[number]
 
-    def acknowledged(self, peer: NodeId, got: Got, now: Micros) -> bool:
+    def on_got(self, peer: NodeId, got: Got, now: Micros) -> bool:
         """Handle a neighbour's Got; False if no copy with this token was in flight."""
         branches = self._branches.get(peer)
         sent = branches.unacknowledged.pop(got.token, None) if branches else None
@@ -197,10 +197,10 @@ class Flood:
         neighbour.add_round_trip(now - sent)
         wave = self._waves[branches.open[got.token]]
         if wave.body.pruned and not wave.again:
-            self.pruning.acknowledged(wave.body.origin, peer, prune=got.prune)
+            self.pruning.on_got(wave.body.origin, peer, prune=got.prune)
         return True
 
-    def carry(self, peer: NodeId, wave: Wave, part: Part) -> list[Effect]:
+    def on_part(self, peer: NodeId, wave: Wave, part: Part) -> list[Effect]:
         """Send a part of another member's answer, which came from `peer`, to the wave's parent."""
         assert wave.parent is not None
         wave.credit_bytes -= len(part.sealed)
@@ -211,7 +211,7 @@ class Flood:
             return []
         return [Send(wave.parent, Part(wave.parent_token, part.sealed))]
 
-    def collect(
+    def on_receipts(
         self, peer: NodeId, token: int, receipts: Sequence[bytes], now: Micros
     ) -> list[Effect]:
         """Keep the receipts of an open branch for the parent of its wave."""
@@ -226,7 +226,7 @@ class Flood:
     def _keep(
         self, number: int, wave: Wave, receipts: Sequence[bytes], now: Micros
     ) -> list[Effect]:
-        wave.receipts += (each for each in receipts if len(each) == RECEIPT_BYTES)
+        wave.receipts += (receipt for receipt in receipts if len(receipt) == RECEIPT_BYTES)
         if len(wave.receipts) >= MOST_RECEIPTS:
             return self.return_receipts(number)
         if wave.receipts and wave.children and number not in self.receipts_due:
@@ -244,7 +244,7 @@ class Flood:
             for at in range(0, len(receipts), MOST_RECEIPTS)
         ]
 
-    def closed(self, peer: NodeId, message: Closed) -> list[Effect] | None:
+    def on_closed(self, peer: NodeId, message: Closed) -> list[Effect] | None:
         """Handle a neighbour's Closed.
 
         The members that it did not reach go into this node's Closed.
@@ -258,7 +258,7 @@ class Flood:
             self._add_unreached(wave, node)
         return self._close_branch(peer, message.token)
 
-    def answered(self, number: int, receipts: Sequence[bytes], now: Micros) -> list[Effect]:
+    def on_answered(self, number: int, receipts: Sequence[bytes], now: Micros) -> list[Effect]:
         """Record that this wave has returned this node's answer, as parts or as `receipts`."""
         wave = self._waves.get(number)
         if wave is None:
@@ -290,14 +290,14 @@ class Flood:
 
     # ------------------------------------------------------------ failures
 
-    def unlinked(self, peer: NodeId) -> list[Effect]:
+    def on_link_lost(self, peer: NodeId) -> list[Effect]:
         """Close the branches of an ended link, and forget the waves that came over it."""
         effects = self._fail(peer)
         self._branches.pop(peer, None)
         for (parent, _), number in list(self._by_parent.items()):
             if parent == peer:
                 self._forget(number, self._waves[number])
-        return effects + self.pruning.unlinked(peer)
+        return effects + self.pruning.on_link_lost(peer)
 
     def _fail(self, peer: NodeId) -> list[Effect]:
         """Close every branch of this neighbour as unreached."""
@@ -309,7 +309,7 @@ class Flood:
             effects += self._close_branch(peer, token)
         return effects
 
-    def check(self, peer: NodeId, now: Micros) -> list[Effect]:
+    def on_check_due(self, peer: NodeId, now: Micros) -> list[Effect]:
         """Give up a neighbour with open branches that does not respond (PROTOCOL 2.5).
 
         A neighbour that acknowledged an Ask may wait long for others. It is pinged when it sends
@@ -337,7 +337,7 @@ class Flood:
         self._failure_detector.missed(peer)
         return self._fail(peer)
 
-    def expire(self, number: int) -> list[Effect]:
+    def on_deadline(self, number: int) -> list[Effect]:
         """Close a wave at its deadline, and list the members that have not answered."""
         wave = self._waves[number]
         if wave.answering:

@@ -300,7 +300,7 @@ class Overlay:
             return idle
         return sorted(spare, key=is_busy)[:excess]
 
-    def greeted(self, peer: NodeId, now: Micros) -> list[Effect]:
+    def on_hello(self, peer: NodeId, now: Micros) -> list[Effect]:
         """End the pause of a member with relays, or of a relay, since a link shows that it is back.
 
         A relay's outage makes the pauses grow at both ends, so neither would dial soon.
@@ -330,7 +330,7 @@ class Overlay:
     def _is_relay(self, node: NodeId) -> bool:
         return any(node in member.relays for member in self._newest().values())
 
-    def dial_is_slow(self, peer: NodeId) -> None:
+    def on_slow_dial(self, peer: NodeId) -> None:
         """Handle a slow dial: it continues, but other members are dialled meanwhile."""
         self._failures += peer in self._dialling
 
@@ -346,13 +346,13 @@ class Overlay:
             return []
         return [Disconnect(peer, f"this node has {most} neighbours already")]
 
-    def unlinked(self, peer: NodeId, now: Micros) -> None:
+    def on_link_lost(self, peer: NodeId, now: Micros) -> None:
         """Handle the end of a neighbour's link.
 
         If it ended before the first Pong, the other side probably has enough neighbours. Then the
         next member is dialled after a pause, which grows, since all members may have enough.
         """
-        self.failed(peer, now)
+        self.on_unreachable(peer, now)
         neighbour = self._neighbours.get(peer)
         if neighbour is not None and neighbour.outbound and not neighbour.rtt_us:
             pause = (self._settings.redial_us << self._refusals) // 16
@@ -362,7 +362,7 @@ class Overlay:
                 # Or a successor that refuses links would be dialled every second.
                 self.redials.set(peer, now + self._settings.redial_most_us)
 
-    def failed(self, peer: NodeId, now: Micros) -> None:
+    def on_unreachable(self, peer: NodeId, now: Micros) -> None:
         """Pause before redialling a member that could not be reached, or whose link has ended.
 
         Half of each pause is random, so that two nodes that lost each other, or a whole mesh after

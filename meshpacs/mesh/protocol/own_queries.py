@@ -392,7 +392,7 @@ class OwnQueries:
 
     # ------------------------------------------------------------ recalls
 
-    def flood_closed(self, query: OwnQuery, now: Micros, *, failed: bool) -> list[Effect]:
+    def on_flood_closed(self, query: OwnQuery, now: Micros, *, failed: bool) -> list[Effect]:
         """Begin the second phase: recall the members without an answer."""
         if query.recalling:
             return []
@@ -426,14 +426,14 @@ class OwnQueries:
             copy = Ask(0, 0, 0, remaining_ms, query.body, query.signature, again)
             self.second_floods.append(copy)
 
-    def second_flood_closed(self, query: OwnQuery, now: Micros) -> list[Effect]:
+    def on_second_flood_closed(self, query: OwnQuery, now: Micros) -> list[Effect]:
         """Handle the end of the second flood: it brings no more answers."""
         query.flooding_again = False
         return self._finish_if_over(query, now)
 
-    def flood_timed_out(self, query_id: QueryId, now: Micros) -> list[Effect]:
+    def on_flood_timeout(self, query_id: QueryId, now: Micros) -> list[Effect]:
         """Begin the second phase although the flood is still open: a branch has failed."""
-        return self.flood_closed(self._open[query_id], now, failed=True)
+        return self.on_flood_closed(self._open[query_id], now, failed=True)
 
     def _ping_silent(self, silent: list[NodeId], now: Micros) -> list[Effect]:
         """Ping silent members that are not neighbours, so that a later query waits for them.
@@ -476,14 +476,14 @@ class OwnQueries:
         query = self._open.get(query_id) if query_id is not None else None
         return query if query is not None and query.recalls.get(token) == peer else None
 
-    def recall_acknowledged(self, peer: NodeId, token: int) -> None:
+    def on_recall_got(self, peer: NodeId, token: int) -> None:
         """Handle the Got for a recall: the member may now search until the query's deadline."""
         query = self.recalled(peer, token)
         if query is not None:
             query.searching[peer] = None
             self.recall_timeouts.set(token, query.deadline)
 
-    def recall_closed(self, peer: NodeId, token: int, now: Micros) -> list[Effect]:
+    def on_recall_closed(self, peer: NodeId, token: int, now: Micros) -> list[Effect]:
         """Handle the Closed of a recall. A member that has not answered counts as not reached."""
         query = self.recalled(peer, token)
         if query is None:
@@ -491,13 +491,13 @@ class OwnQueries:
         query.not_reached[peer] = None
         return self._end_recall(query, token, now)
 
-    def recall_timed_out(self, token: int, now: Micros) -> list[Effect]:
+    def on_recall_timeout(self, token: int, now: Micros) -> list[Effect]:
         """Handle a recall that was not acknowledged in time."""
         query = self._open[self._by_token[token]]
         self._note_late(query, query.recalls[token], now)
         return self._end_recall(query, token, now)
 
-    def unlinked(self, peer: NodeId, now: Micros) -> list[Effect]:
+    def on_link_lost(self, peer: NodeId, now: Micros) -> list[Effect]:
         """Repeat a neighbour's recalls over a direct link: perhaps only its link has failed."""
         effects: list[Effect] = []
         for query, token in self._recalls_of(peer):
@@ -505,7 +505,7 @@ class OwnQueries:
             effects += self._end_recall(query, token, now)
         return effects
 
-    def unreachable(self, peer: NodeId, now: Micros) -> list[Effect]:
+    def on_unreachable(self, peer: NodeId, now: Micros) -> list[Effect]:
         """End the recalls of a member because a direct link to it failed."""
         effects: list[Effect] = []
         for query, token in self._recalls_of(peer):
@@ -529,7 +529,7 @@ class OwnQueries:
 
     # ------------------------------------------------------------ the end
 
-    def expire(self, query_id: QueryId, now: Micros) -> list[Effect]:
+    def on_deadline(self, query_id: QueryId, now: Micros) -> list[Effect]:
         """End a query at its deadline. A very short budget does not mark members as silent."""
         query = self._open[query_id]
         if query.deadline - query.asked_us >= self._settings.recall_ack_us:

@@ -6,7 +6,7 @@ sender skips the link for this origin's later queries. Invariants:
 
 - Only the newest query sets the parent, so queries that overtake each other neither prune a node's
   last link nor make a cycle of parents.
-- `accepted` runs before the `Got` is built; otherwise a new parent would be told to prune.
+- `on_new_query` runs before the `Got` is built; otherwise a new parent would be told to prune.
 - A node without a parent prunes nothing, and one that loses its parent grafts all links.
 - No result depends on the tree: the origin recalls the members that a flood missed.
 """
@@ -67,7 +67,7 @@ class Pruning:
 
     # ------------------------------------------------------------ as a receiver
 
-    def accepted(self, body: AskBody, peer: NodeId) -> None:
+    def on_new_query(self, body: AskBody, peer: NodeId) -> None:
         """Choose the origin's parent after the first copy of its newest query has arrived."""
         tree = self._tree(body.origin)
         if body.boot != tree.boot or body.counter > tree.counter or tree.parent is None:
@@ -79,14 +79,14 @@ class Pruning:
             if body.tree_of is not None:
                 # Queries now also travel towards the other origin. Without a parent, all links do.
                 other = self._trees.get(body.tree_of, _Tree())
-                tree.pruned = [each for each in other.pruned if other.parent not in (each, None)]
+                tree.pruned = [node for node in other.pruned if other.parent not in (node, None)]
 
     def is_parent(self, origin: NodeId, peer: NodeId) -> bool:
         """Whether this neighbour is the parent for an origin, and must keep sending its queries."""
         tree = self._trees.get(origin)
         return peer == origin or tree is None or tree.parent in (peer, None)
 
-    def missed(self, origin: NodeId) -> list[Effect]:
+    def on_missed(self, origin: NodeId) -> list[Effect]:
         """Repair an origin's tree after a query came only by a recall or a second flood."""
         self._tree(origin).missed = True
         return self._graft([origin])
@@ -96,9 +96,9 @@ class Pruning:
         for origin in origins:
             self._tree(origin).parent = None
         message = Graft(b"".join(origin[:PREFIX_BYTES] for origin in origins))
-        return [Send(each.node, message) for each in self._neighbours.all() if origins]
+        return [Send(neighbour.node, message) for neighbour in self._neighbours.all() if origins]
 
-    def unlinked(self, peer: NodeId) -> list[Effect]:
+    def on_link_lost(self, peer: NodeId) -> list[Effect]:
         """Graft the trees whose parent was this peer. A new link with it starts unpruned."""
         orphaned = []
         for origin, tree in self._trees.items():
@@ -117,7 +117,7 @@ class Pruning:
             return ()
         return set(tree.pruned)
 
-    def acknowledged(self, origin: NodeId, peer: NodeId, *, prune: bool) -> None:
+    def on_got(self, origin: NodeId, peer: NodeId, *, prune: bool) -> None:
         """Prune or restore a link for an origin's queries, as the neighbour's `Got` asks."""
         pruned = self._tree(origin).pruned
         if prune and peer not in pruned:
@@ -125,7 +125,7 @@ class Pruning:
         elif not prune and peer in pruned:
             pruned.remove(peer)
 
-    def grafted(self, peer: NodeId, message: Graft) -> None:
+    def on_graft(self, peer: NodeId, message: Graft) -> None:
         """Restore a neighbour's link for the origins that its `Graft` names."""
         names = message.origins
         wanted = {names[at : at + PREFIX_BYTES] for at in range(0, len(names), PREFIX_BYTES)}

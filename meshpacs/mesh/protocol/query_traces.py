@@ -10,7 +10,7 @@ from meshpacs.common.limits import MAX_QUERY_TRACES
 from meshpacs.common.structs import Frozen, Mutable, field
 
 
-class AcceptedCopy(Frozen):
+class AcceptedAsk(Frozen):
     """One accepted copy in a query trace."""
 
     parent: NodeId | None
@@ -37,7 +37,7 @@ class QueryTrace(Mutable):
     """Whether a TTL limits the flood. Otherwise the query is for all members."""
     heard_us: Micros
     """When the first copy arrived."""
-    passes: list[AcceptedCopy] = field(default_factory=list)
+    passes: list[AcceptedAsk] = field(default_factory=list)
     """The accepted copies, in order of arrival. Each copy of a flood has a larger TTL than the one
     before, so there are at most `MAX_TTL` + 1."""
     duplicates: dict[NodeId, None] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class QueryTraces:
         self._limit = limit
 
     def add(
-        self, query_id: QueryId, origin: NodeId, step: AcceptedCopy, now: Micros, *, has_ttl: bool
+        self, query_id: QueryId, origin: NodeId, step: AcceptedAsk, now: Micros, *, has_ttl: bool
     ) -> None:
         """Add an accepted copy to its query's trace."""
         trace = self._traces.get(query_id)

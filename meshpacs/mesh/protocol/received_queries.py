@@ -199,7 +199,7 @@ class ReceivedQueries:
         if self._flood.in_use(peer, ask.token):
             raise PeerFault("An Ask came with a token that is in use.")
         query_id, body = query_id_of(ask.body), ask_body_of(ask.body)
-        best, reach = self._seen.best(query_id), ask.reach
+        best, reach = self._seen.largest_ttl(query_id), ask.reach
         if best is not None and reach <= best:
             self._flood.traces.add_duplicate(query_id, peer)
             return [self._got(peer, ask, body), Send(peer, Closed(ask.token))]
@@ -224,9 +224,9 @@ class ReceivedQueries:
         remembered = self._remember(query_id, body, reach, decision)
         if body.pruned and decision.forward:
             if ask.again:
-                remembered += self._flood.pruning.missed(body.origin)
+                remembered += self._flood.pruning.on_missed(body.origin)
             else:
-                self._flood.pruning.accepted(body, peer)
+                self._flood.pruning.on_new_query(body, peer)
         effects: list[Effect] = [self._got(peer, ask, body), *remembered]
         answering = self._member_list.answering
         wave = None
@@ -328,14 +328,18 @@ class ReceivedQueries:
         if replaced is not None:
             return got + [effect for earlier in replaced for effect in self._close(earlier, now)]
         decision = None
-        if self._seen.best(query_id) is None and not body.ttl0 and self._member_list.answering:
+        if (
+            self._seen.largest_ttl(query_id) is None
+            and not body.ttl0
+            and self._member_list.answering
+        ):
             decision = self._decide(body, recall.body, recall.signature, now)
         if decision is None:
             # The answer is not kept any more, or its TTL did not let it reach this node.
             return got + self._close(receiver, now)
         effects = got + self._remember(query_id, body, 0, decision)
         if body.pruned and decision.forward:
-            effects += self._flood.pruning.missed(body.origin)
+            effects += self._flood.pruning.on_missed(body.origin)
         deadline = now + min(recall.remaining_ms, self._budget_ms(body)) * MILLISECOND
         evaluation = Evaluation(body, 1, deadline, [receiver])
         return effects + self._evaluate(query_id, evaluation, decision, now)
@@ -355,7 +359,7 @@ class ReceivedQueries:
             decision = Decision(Status.FAILED, skew_us=now - since)  # all releases can read that
         return effects + self._answer(query_id, evaluation, decision, (), now)
 
-    def search_ended(
+    def on_search_ended(
         self,
         query_id: QueryId,
         status: Status,
@@ -392,7 +396,9 @@ class ReceivedQueries:
                 unindexed=(unindexed or None) if body.query.text is None else unindexed,
                 compressed=bool(body.compressed),
             )  # fmt: skip
-        if body.pruned and not (parts and all(each.gets_rows for each in evaluation.receivers)):
+        if body.pruned and not (
+            parts and all(receiver.gets_rows for receiver in evaluation.receivers)
+        ):
             skew_or_digest = skew_us
             if body.repeated and has_more:
                 skew_or_digest = answer_digest(query_id, rows_digest(rows), unindexed)
@@ -414,7 +420,7 @@ class ReceivedQueries:
             effects += self._close(receiver, now, () if parts else answer.receipts)
         return effects
 
-    def expire(self, query_id: QueryId, now: Micros) -> list[Effect]:
+    def on_deadline(self, query_id: QueryId, now: Micros) -> list[Effect]:
         """Forget a query at its deadline, and close its recalls; waves have their own deadlines."""
         evaluation = self._answer_store.expire(query_id)
         effects: list[Effect] = []
@@ -429,7 +435,7 @@ class ReceivedQueries:
         if receiver.wave is None:
             closed = Closed(receiver.token, (), receipts)
             return self.reply(receiver.peer, closed, direct=receiver.direct)
-        return self._flood.answered(receiver.wave, receipts, now)
+        return self._flood.on_answered(receiver.wave, receipts, now)
 
     def reply(self, peer: NodeId, *messages: Message, direct: bool) -> list[Effect]:
         """Reply over the link that the request came by; directly if that link has ended.

@@ -51,9 +51,9 @@ class CheckedPolicy(Policy):
         holders_hours: Sequence[int],
         size_bytes: int,
     ) -> Candidate | None:
-        if not (able := [each for each in candidates if each.free_bytes > size_bytes]):
+        if not (able := [member for member in candidates if member.free_bytes > size_bytes]):
             return None
-        users = [each for each in users if each in able]
+        users = [user for user in users if user in able]
         return _one(able, self._policy.place_copy, able, users, cached, holders_hours, size_bytes)
 
     def extend_hours(
@@ -99,10 +99,10 @@ def _one(allowed: Iterable[T], method: Callable[..., Any], *given: object) -> T 
 
 def _some(allowed: Iterable[T], what: str, method: Callable[..., Any], *given: object) -> list[T]:
     """Call a method that must return some of the `allowed` values."""
-    known = {each: each for each in allowed}
+    known = {item: item for item in allowed}
     result = method(*given)
     if isinstance(result, Iterable):
         result = list(islice(result, len(known) + MAX_REPEATS))
     with suppress(TypeError, KeyError):
-        return [known[each] for each in dict.fromkeys(result)]
+        return [known[item] for item in dict.fromkeys(result)]
     raise wrong_result(method, result, f"a list of {what}")

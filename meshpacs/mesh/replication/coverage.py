@@ -78,7 +78,9 @@ def has_searched(answer: MemberAnswer) -> bool:
 
 def witnesses(stated: HolderSets, answers: Iterable[MemberAnswer]) -> list[NodeId]:
     """The members that are asked to confirm a statement."""
-    return [each.node for each in answers if has_searched(each) and stated.partner(each.node)]
+    return [
+        answer.node for answer in answers if has_searched(answer) and stated.partner(answer.node)
+    ]
 
 
 def coverage_of(
@@ -92,12 +94,12 @@ def coverage_of(
     """Judge an absent member by the `answers` of all. `statements` are those of absent members."""
     stated, nothing = statements[absent], Confirmation()
     given = {n: confirmations.get((n, absent), nothing) for n in witnesses(stated, answers)}
-    off = {each.node for each in answers if each.status is Status.UNREACHABLE}
+    off = {answer.node for answer in answers if answer.status is Status.UNREACHABLE}
     searched_at: dict[NodeId, None] = {}
     doubtful_at: dict[NodeId, None] = {}
     unreached = doubtful = 0
     awaited = []
-    for holders, count in stated.holders(each.node for each in answers):
+    for holders, count in stated.holders(answer.node for answer in answers):
         if confirming := [node for node in holders if given.get(node, nothing).holds]:
             searched_at |= dict.fromkeys(confirming)
         elif searched := [node for node in holders if node in given]:
@@ -114,10 +116,10 @@ def coverage_of(
             return True  # its own gap says that any of its studies may be missing
         return (entry := its.partner(absent)) is not None and entry.vouched == kept
 
-    entries = ((each.node, stated.partner(each.node)) for each in answers)
+    entries = ((answer.node, stated.partner(answer.node)) for answer in answers)
     owners = {node: entry for node, entry in entries if entry and entry.kept}
     unconfirmed = [
-        n for n, e in owners.items() if stated.stopped and not has_its_studies(n, e.kept)
+        n for n, entry in owners.items() if stated.stopped and not has_its_studies(n, entry.kept)
     ]
     return Coverage(
         searched_at=tuple(searched_at),
@@ -128,5 +130,7 @@ def coverage_of(
         awaited=tuple(awaited),
         since_s=0 if is_stop_believed(stated, attendance, now_s) else max(1, stated.made_s),
         unconfirmed=tuple(unconfirmed),
-        keeps_for_former=any(e.kept and e not in owners.values() for e in stated.partners),
+        keeps_for_former=any(
+            entry.kept and entry not in owners.values() for entry in stated.partners
+        ),
     )

@@ -54,13 +54,15 @@ def forecast(
     for owner, stated in statements.items():
         for holders, count in stated.holders(members):
             sets[owner, *holders] += count
-    closing = [each for each in members.values() if each.hours.bit_count() < WEEK]
+    closing = [member for member in members.values() if member.hours.bit_count() < WEEK]
     users = [members[node]] if members[node] in closing else closing
 
     def missing(at: int) -> Counter[tuple[NodeId, ...]]:
-        if not members[node].expected(at) or 2 * sum(e.expected(at) for e in users) < len(users):
+        if not members[node].expected(at) or 2 * sum(user.expected(at) for user in users) < len(
+            users
+        ):
             return Counter()
-        on = {each for each, member in members.items() if member.expected(at) and not member.gone}
+        on = {node for node, member in members.items() if member.expected(at) and not member.gone}
         return Counter({some: count for some, count in sets.items() if on.isdisjoint(some)})
 
     found = []

@@ -55,11 +55,11 @@ class HolderSets(Frozen):
     """Each set as a bit mask of `partners`, with the rounded number of its studies."""
 
     def partner(self, node: NodeId) -> Partner | None:
-        return next((each for each in self.partners if node[:PREFIX_BYTES] == each.prefix), None)
+        return next((entry for entry in self.partners if node[:PREFIX_BYTES] == entry.prefix), None)
 
     def holders(self, members: Iterable[NodeId]) -> list[tuple[list[NodeId], int]]:
         """Each set's holders among these members, with the number of its studies."""
-        bits = {each.prefix: 1 << at for at, each in enumerate(self.partners[:MOST_PARTNERS])}
+        bits = {entry.prefix: 1 << at for at, entry in enumerate(self.partners[:MOST_PARTNERS])}
         named = {node: bits[key] for node in members if (key := node[:PREFIX_BYTES]) in bits}
         return [([n for n in named if named[n] & mask], count) for mask, count in self.sets]
 
@@ -78,7 +78,7 @@ class HolderSets(Frozen):
         """The percentage of the studies in each set."""
         total, shares = sum(count for _, count in self.sets), Counter[frozenset[bytes]]()
         for mask, count in self.sets:
-            members = (each.prefix for at, each in enumerate(self.partners) if mask >> at & 1)
+            members = (entry.prefix for at, entry in enumerate(self.partners) if mask >> at & 1)
             shares[frozenset(members)] = 100 * count // max(1, total)
         return shares
 

@@ -206,9 +206,12 @@ class LeaseTotals:
             for sign, study in ((-1, change.old), (1, change.new)):
                 if study is not None:
                     moved.setdefault(study.description, []).append((sign, study))
-        numbers = {description: self._add(description, each) for description, each in moved.items()}
+        numbers = {
+            description: self._add(description, studies) for description, studies in moved.items()
+        }
         self._con.executemany(
-            "DELETE FROM summed WHERE study = ?", [(each.study,) for each in changes if each.old]
+            "DELETE FROM summed WHERE study = ?",
+            [(change.study,) for change in changes if change.old],
         )
         self._con.executemany(
             "INSERT INTO summed VALUES (?, ?, ?, ?, 0)",
@@ -251,7 +254,7 @@ def _triggers(node: NodeId) -> Iterator[str]:
     is_own = f"OLD.holder = x'{node.hex()}'"
 
     def update(table: str, *columns: str) -> str:
-        differs = " OR ".join(f"OLD.{each} != NEW.{each}" for each in columns)
+        differs = " OR ".join(f"OLD.{column} != NEW.{column}" for column in columns)
         return f"UPDATE OF {', '.join(columns)} ON {table} WHEN ({differs})"
 
     of_study = update("studies", "origin", "decider", "wanted", "declined", "good")

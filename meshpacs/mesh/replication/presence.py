@@ -110,9 +110,9 @@ class OwnHours:
         """This node's usual hours. An hour never observed follows the same hour of other days."""
         shares = self.shares
         if min(shares) < 0:
-            known = ([each for each in shares[hour::24] if each >= 0] for hour in range(24))
+            known = ([share for share in shares[hour::24] if share >= 0] for hour in range(24))
             means = [sum(days) / len(days) if days else 0.0 for days in known]
-            shares = [means[at % 24] if each < 0 else each for at, each in enumerate(shares)]
+            shares = [means[at % 24] if share < 0 else share for at, share in enumerate(shares)]
         return sum(1 << at for at, share in enumerate(shares) if share >= 0.5)
 
 

@@ -175,7 +175,7 @@ class SharedStudies:
             ).fetchone()
             self._con.executemany(
                 "INSERT INTO term_history VALUES (?, ?, ?, ?, ?, ?, ?, 0)",
-                [(member, side, at, *each) for at, each in enumerate(entries, last + 1)],
+                [(member, side, at, *entry) for at, entry in enumerate(entries, last + 1)],
             )
             self._con.execute(
                 "DELETE FROM term_history WHERE member = ? AND side = ? AND entry <= ?",
@@ -183,7 +183,7 @@ class SharedStudies:
             )
         self._con.executemany(
             "UPDATE term_history SET shrunk = 1 WHERE study = ?",
-            [(each.study,) for each in changes if each.has_shrunk],
+            [(change.study,) for change in changes if change.has_shrunk],
         )
 
     def _terms(
@@ -233,7 +233,7 @@ class SharedStudies:
             if known := roles.get(total.description):
                 return known
             placed = total.placement
-            copies = {each.holder: each for each in placed.copies if not each.leaving}
+            copies = {copy.holder: copy for copy in placed.copies if not copy.leaving}
             if copies.pop(node, None) is None or placed.wanted == RESTRICTED:
                 return None
             owner, may_hold = owner_of(placed.origin), allowed(placed.origin) or copies
@@ -249,7 +249,7 @@ class SharedStudies:
             else:
                 keeper = None
                 holds_for += copies
-            shares |= {(each, _Side.HOLDS): node for each in holds_for}
+            shares |= {(member, _Side.HOLDS): node for member in holds_for}
             others = {n: c.has_all and not c.failed and n in may_hold for n, c in copies.items()}
             return roles.setdefault(total.description, _Role(keeper, others, shares))
 
@@ -260,8 +260,10 @@ class SharedStudies:
     def left_out(self) -> list[str]:
         """The own studies that are in no set: they are listed as restricted, deleted or lost."""
         role_of = self._roles()
-        totals = (each for each in self.totals() if role_of(each) is None and self._is_own(each))
-        return [uid for each in totals for uid in self._totals.study_uids(each)]
+        totals = (
+            total for total in self.totals() if role_of(total) is None and self._is_own(total)
+        )
+        return [uid for total in totals for uid in self._totals.study_uids(total)]
 
     def _is_own(self, total: Total) -> bool:
         return self._table.owner_of(total.placement.origin) == self._node
@@ -281,7 +283,7 @@ class SharedStudies:
         """
         self._set_members(members)
         role_of = self._roles()
-        totals = [(each, role) for each in self.totals() if (role := role_of(each))]
+        totals = [(total, role) for total in self.totals() if (role := role_of(total))]
         digests: dict[NodeId, _Digests] = {}
         sets = Counter[tuple[NodeId, ...]]({(): unaccounted + self._leaving_orphans(members)})
         for total, role in totals:
@@ -310,11 +312,11 @@ class SharedStudies:
                 sets[()] += 1
         partners = tuple(
             Partner(
-                node[: holder_sets.PREFIX_BYTES], each.uids, each.versions,
-                self._kept(node, members[node], each.kept),
+                node[: holder_sets.PREFIX_BYTES], sums.uids, sums.versions,
+                self._kept(node, members[node], sums.kept),
                 self._vouched(node, members[node], totals),
             )
-            for node, each in digests.items()
+            for node, sums in digests.items()
         )  # fmt: skip
         masks = holder_sets.as_masks(+sets, [*digests])
         return HolderSets(made_s, stopped, corrections, partners, masks)
@@ -324,7 +326,7 @@ class SharedStudies:
         count = 0
         for total in self._totals.all():
             placed = total.placement
-            leaving = {each.holder: each.leaving for each in placed.copies}
+            leaving = {copy.holder: copy.leaving for copy in placed.copies}
             if leaving.get(self._node):
                 owner = self._table.owner_of(placed.origin)
                 if owner not in members or owner not in leaving:
@@ -337,7 +339,7 @@ class SharedStudies:
         for total in self._totals.all():
             placed = total.placement
             owner = self._table.owner_of(placed.origin)
-            staying = [each.holder for each in placed.copies if not each.leaving]
+            staying = [copy.holder for copy in placed.copies if not copy.leaving]
             is_last = staying == [owner] and owner != self._node and owner in members
             if is_last and placed.wanted != RESTRICTED:
                 digests[owner] = digests.get(owner, 0) ^ total.versions().get(self._node, 0)
@@ -408,7 +410,7 @@ class SharedStudies:
         if (entry := stated.partner(self._node)) is None:
             return Check(Confirmation())
         role_of = self._roles()
-        totals = [(each, role) for each in self.totals() if (role := role_of(each))]
+        totals = [(total, role) for total in self.totals() if (role := role_of(total))]
         also_owned = self._held(absent, entry, totals, withheld, by_uid=not stated.stopped)
         holds = also_owned is not None
         present = _sum(totals, (absent, _Side.OWNS)).versions
@@ -442,19 +444,19 @@ class SharedStudies:
         if (undone := self._undo(share, difference, by_uid=by_uid)) is None:
             return None
         former, later = undone
-        if not all(self._has(each, None if by_uid else term) for term, each in former.items()):
+        if not all(self._has(change, None if by_uid else term) for term, change in former.items()):
             return None
-        studies = {each.study for each in former.values()}
+        studies = {change.study for change in former.values()}
         for uid in withheld:
             for (n,) in self._con.execute("SELECT study FROM studies WHERE study_uid = ?", (uid,)):
                 terms = self._terms(n, self._totals.of_study(n), role_of)
-                is_shared = any(each == share for each, _ in terms)
+                is_shared = any(term_share == share for term_share, _ in terms)
                 if n in studies or (is_shared and n not in later):
                     return None
         owned = (
-            each for each, role in totals if share in role.shares and role.keeper == self._node
+            total for total, role in totals if share in role.shares and role.keeper == self._node
         )
-        uids = [uid for each in owned for uid in self._totals.study_uids(each)]
+        uids = [uid for total in owned for uid in self._totals.study_uids(total)]
         for study in sorted(studies):
             rows = self._con.execute(
                 "SELECT study_uid, origin FROM studies WHERE study = ?", (study,)
@@ -546,8 +548,8 @@ def _terms_with_sum(
             counts.setdefault(total, count)
         return counts
 
-    additions = [each for each in history if each.old is None]
-    others = [each for each in history if each.old is not None]
+    additions = [entry for entry in history if entry.old is None]
+    others = [entry for entry in history if entry.old is not None]
     of_additions = counts_by_sum(additions)
     for total, count in counts_by_sum(others).items():
         if (added := of_additions.get(wanted ^ total)) is not None:

@@ -100,7 +100,9 @@ def receipt_in(receipt: SignedNote, position: int | None) -> SignedNote | None:
     Returns None if the signer had no copy of the study. Without a `position` the receipt is for all
     studies, and has the step of the least advanced one.
     """
-    entries = [each for at, each in progress_of(receipt.note).items() if position in (None, at)]
+    entries = [
+        progress for at, progress in progress_of(receipt.note).items() if position in (None, at)
+    ]
     if not entries:
         return None
     act = min((act for act, _ in entries), key=RECEIPTS.index)

@@ -89,7 +89,7 @@ class DiskNotes:
             con.execute("UPDATE notes SET pending = 0 WHERE digest = ? AND studies", (note.about,))
         elif is_batch and over:
             approvals = self._about(signed.digest, Act.BATCH_APPROVE, self._query_own)
-            is_pending = not any(each.by_founder for each in approvals)
+            is_pending = not any(approval.by_founder for approval in approvals)
         elif is_receipt:
             former = self.batch_receipt(note.about, note.by, self._query_own)
             if former is None or _age(former) < _age(signed):
@@ -143,7 +143,7 @@ class DiskNotes:
 
     def _about(self, batch: Digest, act: Act, query: Query | None = None) -> list[SignedNote]:
         found = self._select(_ABOUT, batch[:KEY_BYTES], act, query=query)
-        return [each for each in found if each.note.about == batch]
+        return [signed for signed in found if signed.note.about == batch]
 
     def about(self, digest: Digest, acts: Collection[Act]) -> list[SignedNote]:
         """The erasures of a study that are in batches, or the approvals of a batch."""
@@ -158,7 +158,7 @@ class DiskNotes:
             batches.erasure_in(batch, batches.keys_of(batch.note).index(key), digest)
             for batch in self._select(_ABOUT, key, Act.BATCH)
         )
-        return [each for each in found if each.note.act in acts]
+        return [signed for signed in found if signed.note.act in acts]
 
     def learnt_s(self, digest: Digest) -> int:
         """The Unix time at which this node received a note."""
@@ -171,7 +171,9 @@ class DiskNotes:
         found = self._select(
             f"{_ABOUT} AND signer = ?", batch[:KEY_BYTES], Act.BATCH_RECEIPT, member, query=query
         )
-        return max((each for each in found if each.note.about == batch), key=_age, default=None)
+        return max(
+            (receipt for receipt in found if receipt.note.about == batch), key=_age, default=None
+        )
 
     def receipt(self, batch: InBatch, member: NodeId) -> SignedNote | None:
         """A member's newest receipt for a batch or one of its studies; see `receipt_in`."""
@@ -198,14 +200,16 @@ class DiskNotes:
         query = f"SELECT number FROM notes {_ABOUT}"  # noqa: S608
         numbers = {number for key in keys for (number,) in self._query(query, (key, Act.BATCH))}
         return [
-            batch for each in sorted(numbers) for batch in self._select("WHERE number = ?", each)
+            batch
+            for number in sorted(numbers)
+            for batch in self._select("WHERE number = ?", number)
         ]
 
     def unfinished(self) -> list[SignedNote]:
         """The batches that lack an approval, or whose copies some member has not deleted yet."""
         pending = self._select("WHERE pending") if self.has_batches else []
-        digests = (each.digest if each.batch else each.note.about for each in pending)
-        return [each for one in dict.fromkeys(digests) for each in self.batches_beginning(one)]
+        digests = (signed.digest if signed.batch else signed.note.about for signed in pending)
+        return [batch for one in dict.fromkeys(digests) for batch in self.batches_beginning(one)]
 
     def recorded(self, signer: NodeId) -> list[SignedNote]:
         """The notes in which a member has signed digests of its audit log."""

@@ -61,7 +61,9 @@ def notes_needed_since(now_s: float, links_since_s: Iterable[float]) -> float:
 
 def is_clock_right(offsets_us: Collection[Micros], within_s: int) -> bool:
     """Whether this node's clock agrees with those of at least half of its neighbours."""
-    return 2 * sum(abs(each) <= within_s * SECOND for each in offsets_us) >= len(offsets_us)
+    return 2 * sum(abs(offset_us) <= within_s * SECOND for offset_us in offsets_us) >= len(
+        offsets_us
+    )
 
 
 class HiddenStep(StrEnum):
@@ -83,7 +85,7 @@ def hidden_step(table: NoteTable, study: Digest, now_s: int, *, is_current: bool
     erasures = notes.erasures(study)
     if erasures:
         # A restriction hides copies even while it waits for a founder.
-        waits = any(notes.state(each) is ErasureState.WAITING for each in erasures)
+        waits = any(notes.state(erasure) is ErasureState.WAITING for erasure in erasures)
         due = is_current and now_s >= delete_s(table, erasures, now_s)
         waits = waits or bool(notes.holds(study))
         return HiddenStep.DELETE if due and not waits else HiddenStep.KEEP
@@ -100,13 +102,13 @@ def delete_s(table: NoteTable, erasures: Collection[SignedNote], now_s: int) -> 
     end applies.
     """
     notes = table.notes
-    needed = [*erasures, *(a for e in erasures for a in notes.approvals(e))]
+    needed = [*erasures, *(a for erasure in erasures for a in notes.approvals(erasure))]
     for erasure in filter(notes.hides, erasures):
         holds = notes.about(erasure.note.about, Act.HOLD)
         needed += [end for hold in holds for end in notes.ends(hold)]
-    kept_s = (each.note.number for each in erasures if each.note.act == Act.WITHDRAW)
+    kept_s = (erasure.note.number for erasure in erasures if erasure.note.act == Act.WITHDRAW)
     # A note was not learnt before it was signed, whatever this node's clock said then.
-    signed_s = (each.note.at_s for each in needed if each.note.at_s <= now_s)
+    signed_s = (signed.note.at_s for signed in needed if signed.note.at_s <= now_s)
     return max((max(chain(map(table.learnt_s, needed), signed_s)) + STOPPABLE_S, *kept_s))
 
 
@@ -189,9 +191,9 @@ def due_batch_receipts(
 def _applying(notes: StudyNotes, batch: SignedNote) -> Iterator[tuple[int, bytes]]:
     """Yield the position and key of each study in a batch whose erasure applies."""
     applies = notes.hides(batch)  # read from the disk once for all
-    for at, each in enumerate(batches.erasures_in(batch)):
-        if not notes.ends(each) if applies else notes.hides(each):
-            yield at, each.note.about
+    for at, erasure in enumerate(batches.erasures_in(batch)):
+        if not notes.ends(erasure) if applies else notes.hides(erasure):
+            yield at, erasure.note.about
 
 
 def not_due_yet(table: NoteTable, studies: Iterable[Digest], now_s: int) -> list[Digest]:

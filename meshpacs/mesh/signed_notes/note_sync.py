@@ -104,7 +104,7 @@ def compare_notes(table: NoteTable, read: ReadNote, now_s: int) -> NoteConversat
             acts.update(signed.note.act for signed in added)
             has_changed |= bool(added)
             del lacked[:most], wanted[:most]
-        rounds += sum(len(each) for _, each in names.groups) < MAX_NOTE_NAMES * NAME_BYTES
+        rounds += sum(len(group) for _, group in names.groups) < MAX_NOTE_NAMES * NAME_BYTES
         # Without a change, the peer has refused these notes and knows only their names.
         if not has_changed or rounds == MOST_ROUNDS:
             break

@@ -143,9 +143,9 @@ class NoteTable:
         """
         note = signed.note
         return note.act in WITHDRAWALS and not any(
-            (each.note.by, each.note.at_s) == (note.by, note.at_s)
-            and self.notes.state(each) is ErasureState.APPLIES
-            for each in (
+            (erasure.note.by, erasure.note.at_s) == (note.by, note.at_s)
+            and self.notes.state(erasure) is ErasureState.APPLIES
+            for erasure in (
                 self.notes.about(note.about, *ERASURES) if note.act == Act.WITHDRAW else ()
             )
         )
@@ -282,7 +282,7 @@ class NoteTable:
         if len(self._groups) != count:
             groups = [bytearray() for _ in range(count)]
             stored = self._con.execute("SELECT digest FROM notes ORDER BY digest")
-            for (digest,) in heapq.merge(stored, sorted((each,) for each in self._refused)):
+            for (digest,) in heapq.merge(stored, sorted((digest,) for digest in self._refused)):
                 groups[int.from_bytes(digest[:4], "big") & count - 1] += digest[:NAME_BYTES]
             self._groups = list(map(bytes, groups))
         return self._groups

@@ -403,7 +403,7 @@ class StudyNotes:
     def acceptance(self, handover: SignedNote) -> SignedNote | None:
         """The note by which the successor has accepted a handover."""
         answers = self.about(handover.digest, Act.ACCEPT)
-        return next((each for each in answers if each.note.by == handover.note.sealed), None)
+        return next((answer for answer in answers if answer.note.by == handover.note.sealed), None)
 
     def is_stopped(self, handover: SignedNote) -> bool:
         """Whether a founder or the successor has stopped a handover."""
@@ -418,10 +418,12 @@ class StudyNotes:
         seen = [origin]
         while self._has_left(NodeId(seen[-1])) and (
             valid := [
-                each
-                for each in self.about(Digest(seen[-1]), Act.HANDOVER)
-                if each.by_founder and self.acceptance(each) and not self.is_stopped(each)
-                if each.note.sealed not in seen
+                handover
+                for handover in self.about(Digest(seen[-1]), Act.HANDOVER)
+                if handover.by_founder
+                and self.acceptance(handover)
+                and not self.is_stopped(handover)
+                if handover.note.sealed not in seen
             ]
         ):
             first = min(valid, key=lambda each: (each.note.at_s, each.digest))
@@ -430,7 +432,9 @@ class StudyNotes:
 
     def line_of(self, origin: bytes) -> tuple[NodeId, ...]:
         """A node and its successors, in order. The last of them owns the node's studies."""
-        return NodeId(origin), *(NodeId(each.note.sealed) for each in self.handovers(origin))
+        return NodeId(origin), *(
+            NodeId(handover.note.sealed) for handover in self.handovers(origin)
+        )
 
     # ------------------------------------------------------------ what applies
 
@@ -439,14 +443,16 @@ class StudyNotes:
         ends = self.about(signed.digest, Act.END)
         if signed.batch and signed.batch.position is not None:
             ends += self.about(signed.batch.digest, Act.END)
-        return tuple(e for e in ends if e.by_founder or e.note.by in self.line_of(signed.note.by))
+        return tuple(
+            end for end in ends if end.by_founder or end.note.by in self.line_of(signed.note.by)
+        )
 
     def approvals(self, erasure: SignedNote) -> tuple[SignedNote, ...]:
         """The notes by which founders have approved an erasure, or its whole batch."""
         found = self.about(erasure.digest, Act.APPROVE)
         if erasure.batch and erasure.batch.over:
             found += self.about(erasure.batch.digest, Act.BATCH_APPROVE)
-        return tuple(each for each in found if each.by_founder)
+        return tuple(approval for approval in found if approval.by_founder)
 
     def ended_s(self, signed: SignedNote) -> int | None:
         """When a legal hold was ended or an erasure stopped; None if it was not."""
@@ -509,12 +515,16 @@ class StudyNotes:
 
     def restrictions(self, study: Digest) -> tuple[SignedNote, ...]:
         """The current restrictions of a study, including those that have no effect at this node."""
-        return tuple(each for each in self.about(study, Act.RESTRICT) if not self.ends(each))
+        return tuple(
+            restriction
+            for restriction in self.about(study, Act.RESTRICT)
+            if not self.ends(restriction)
+        )
 
     def erased(self, study: Digest, origin: NodeId, *, restricted: bool = True) -> Erasure | None:
         """The withdrawn part of an origin's manifests. Restrictions count only if `restricted`."""
         found = None
-        for note in (each.note for each in self.erasures(study)):
+        for note in (erasure.note for erasure in self.erasures(study)):
             was = found or Erasure()
             if note.act == Act.RESTRICT:
                 if restricted and note.by in self.line_of(origin):

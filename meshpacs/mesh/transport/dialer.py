@@ -93,7 +93,7 @@ class Dialer(Component):
         """
         addresses = dict.fromkeys((*self._further(member.node), *member.addresses))
         own = self._own()
-        return [each for each in addresses if each not in own]
+        return [address for address in addresses if address not in own]
 
     async def handshake(
         self, member: Member, purpose: LinkPurpose, stream: trio.SocketStream, address: str

@@ -53,8 +53,8 @@ class LocalNetwork:
 
     def all_addresses(self, tag: str = "") -> tuple[str, ...]:
         """Addresses of all nodes that were found, or of the node with this tag."""
-        found = (each for (_, name), each in self._found.items() if name.startswith(tag))
-        return tuple(dict.fromkeys(address for each in found for address in each))
+        found = (addresses for (_, name), addresses in self._found.items() if name.startswith(tag))
+        return tuple(dict.fromkeys(address for addresses in found for address in addresses))
 
     async def run(self, node: NodeId | None, port: int, own: Sequence[str]) -> None:
         """Look for nodes until cancelled, on the interfaces with these local IPv4 addresses.

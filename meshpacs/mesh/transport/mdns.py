@@ -25,8 +25,8 @@ class Interface(ServiceListener):
     ) -> None:
         """`mesh` and `node` are tags. Without `node`, nothing is announced."""
         self._mesh, self._found = mesh, found
-        listed = (each for adapter in ifaddr.get_adapters() for each in adapter.ips)
-        prefix = next((each.network_prefix for each in listed if each.ip == own), 32)
+        listed = (address for adapter in ifaddr.get_adapters() for address in adapter.ips)
+        prefix = next((address.network_prefix for address in listed if address.ip == own), 32)
         self._zeroconf = Zeroconf(interfaces=[own])
         assert self._zeroconf.loop is not None
         start = self._start(IPv4Interface((own, prefix)), node, port)

@@ -10,7 +10,7 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.effects import KeepBoot, SearchLocal, Send
 from meshpacs.mesh.protocol.flood import RELAY_CREDIT_BYTES
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part, Ping, Pong
-from meshpacs.mesh.protocol.query_traces import AcceptedCopy, QueryTraces
+from meshpacs.mesh.protocol.query_traces import AcceptedAsk, QueryTraces
 from meshpacs.query.query import Ball, Everyone
 from tests.mesh.protocol.engine_harness import (
     ANNA,
@@ -410,7 +410,7 @@ def test_a_trace_has_the_first_copy_of_a_query_and_no_repeats() -> None:
     (trace,) = harness.engine.traces.all()
     assert (trace.query_id, trace.origin, trace.has_ttl) == (id_of(ask), DORA, False)
     assert trace.heard_us == NOW + 3
-    assert trace.passes == [AcceptedCopy(ANNA, 2, 0, (BERT, CARL))]
+    assert trace.passes == [AcceptedAsk(ANNA, 2, 0, (BERT, CARL))]
 
 
 def test_the_trace_of_a_ttl_flood_has_every_copy_with_a_larger_ttl() -> None:
@@ -420,7 +420,7 @@ def test_the_trace_of_a_ttl_flood_has_every_copy_with_a_larger_ttl() -> None:
         harness.engine.receive(peer, ask, NOW)
     (trace,) = harness.engine.traces.all()
     assert trace.has_ttl
-    assert trace.passes == [AcceptedCopy(ANNA, 3, 0, ()), AcceptedCopy(BERT, 2, 1, (ANNA,))]
+    assert trace.passes == [AcceptedAsk(ANNA, 3, 0, ()), AcceptedAsk(BERT, 2, 1, (ANNA,))]
 
 
 def test_the_length_of_a_trace_is_limited_by_the_hops() -> None:
@@ -442,8 +442,8 @@ def test_the_trace_of_an_own_query_has_no_parent() -> None:
         (near, ME, True),
     ]
     assert [t.passes for t in traces] == [
-        [AcceptedCopy(None, 0, 0, (ANNA, BERT))],
-        [AcceptedCopy(None, 0, 2, (ANNA, BERT))],
+        [AcceptedAsk(None, 0, 0, (ANNA, BERT))],
+        [AcceptedAsk(None, 0, 2, (ANNA, BERT))],
     ]
 
 
@@ -458,7 +458,7 @@ def test_a_query_that_is_forged_or_not_forwarded_has_no_trace() -> None:
 def test_the_oldest_trace_is_forgotten_first() -> None:
     traces = QueryTraces()
     for number in range(MAX_QUERY_TRACES + 2):
-        step = AcceptedCopy(ANNA, 1, 0, ())
+        step = AcceptedAsk(ANNA, 1, 0, ())
         traces.add(QueryId(number.to_bytes(16, "big")), DORA, step, NOW, has_ttl=False)
     kept = [int.from_bytes(trace.query_id, "big") for trace in traces.all()]
     assert kept == list(range(2, MAX_QUERY_TRACES + 2))

@@ -229,7 +229,7 @@ def test_a_holder_is_recalled_once_and_before_the_flood_closes(asked):
 
 def test_a_late_receipt_does_not_recall_its_member_again(asked):
     asked.engine.receive(ANNA, Got(asked.copies[ANNA].token), NOW)
-    asked.engine._own_queries.flood_timed_out(asked.query_id, NOW)
+    asked.engine._own_queries.on_flood_timeout(asked.query_id, NOW)
     assert not sent(closes(asked, receipt(asked, DORA, has_rows=True)), DORA)
 
 

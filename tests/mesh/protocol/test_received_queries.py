@@ -131,7 +131,11 @@ def test_the_oldest_query_is_forgotten_first_and_a_repeat_does_not_renew_it() ->
     seen.add(second, 1)
     seen.add(first, 2)
     seen.add(third, 1)
-    assert (seen.best(first), seen.best(second), seen.best(third)) == (None, 1, 1)
+    assert (seen.largest_ttl(first), seen.largest_ttl(second), seen.largest_ttl(third)) == (
+        None,
+        1,
+        1,
+    )
 
 
 @pytest.mark.parametrize("ahead_s", [-26 * 3600 - 1, 26 * 3600 + 1])

@@ -42,7 +42,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, str, int]] = {
     "a jump of the clock deletes copies": (
         erasure_steps,
         "is_clock_right",
-        "abs(each) <= within_s * SECOND",
+        "abs(offset_us) <= within_s * SECOND",
         "True",
         "ErasuresCanBeStopped",
         "clock",

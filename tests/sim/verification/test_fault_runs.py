@@ -94,7 +94,7 @@ BUGS: dict[str, tuple[type, str, str, str, str]] = {
         "faults in an overlay of its own",
     ),
     "silent members are recalled": (
-        OwnQueries, "flood_closed",
+        OwnQueries, "on_flood_closed",
         "if node in query.silent_before and self._failure_detector.silent(node):",
         "if False:", "faults in a frozen overlay",
     ),

@@ -141,7 +141,7 @@ HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
     ),
     "no member is recalled": (
         OwnQueries,
-        "flood_closed",
+        "on_flood_closed",
         "query.waiting.append(node)",
         "pass",
         "HonestMembersAnswer",
@@ -168,7 +168,7 @@ HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
     ),
     "a ball that a member did not forward counts as complete": (
         OwnQueries,
-        "flood_closed",
+        "on_flood_closed",
         "query.reader.spoiled or not_forwarded",
         "query.reader.spoiled",
         "OutsideMeansOutOfReach",
@@ -177,7 +177,7 @@ HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
     ),
     "waves have no deadline": (
         Flood,
-        "expire",
+        "on_deadline",
         "return self._end(number, wave)",
         "return []",
         "OneClosedForEachAsk",

@@ -356,11 +356,11 @@ PLANTED: dict[str, tuple[tuple[tuple[type, str, Callable[[Broken], Broken]], ...
         {"OneClosedForEachAsk"},
     ),
     "relays drop answers": (
-        ((Flood, "carry", instead([])),),
+        ((Flood, "on_part", instead([])),),
         {"Identities", "OutsideMeansOutOfReach"},
     ),
     "relays drop receipts": (
-        ((Flood, "collect", instead([])),),
+        ((Flood, "on_receipts", instead([])),),
         {"Identities"},
     ),
     "TTL does not fall": (
@@ -419,7 +419,7 @@ PLANTED: dict[str, tuple[tuple[tuple[type, str, Callable[[Broken], Broken]], ...
         ),
         {"OneFinal", "AnswersAreReportedCorrectly"},
     ),
-    "no final at the deadline": (((OwnQueries, "expire", instead([])),), {"EveryQueryEnds"}),
+    "no final at the deadline": (((OwnQueries, "on_deadline", instead([])),), {"EveryQueryEnds"}),
     "a silent member stays silent": (
         ((FailureDetector, "heard", forgetful),),
         {"EverybodyAnswers"},
