@@ -23,7 +23,7 @@ from tests.campaigns.campaign import CUT_LINE, Campaign, CampaignContext, Outcom
 from tests.canary.clinics import wait_until
 from tests.features.forwarding.receivers import webhook
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.node.test_additions import changed
+from tests.node.stored_files import changed
 
 KEEP_REPEATED = ("--unique-filenames",)
 

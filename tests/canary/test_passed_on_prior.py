@@ -6,15 +6,14 @@ import pytest
 
 from tests.canary.patients import ERASED
 from tests.mesh.fetching.fetch_nodes import STUDY
-from tests.node.erasure.test_erasures import held, pass_a_week
+from tests.node.erasure.erasing_nodes import held, pass_a_week
 from tests.node.local_ids.test_restored_instances import exported, receive
+from tests.node.stored_files import changed, store
 from tests.node.test_additions import (
     IMAGES,
-    changed,
     erase,
     owned,
     short_pauses,  # noqa: F401 - a fixture
-    store,
 )
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until

@@ -1,11 +1,9 @@
 """What a clinic receives for another clinic's study belongs to that study."""
 
-import io
 import sqlite3
 from contextlib import closing
 from time import strftime
 
-import pydicom
 import pytest
 import trio
 
@@ -14,7 +12,6 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import InstanceReference
 from meshpacs.common.problems import Health
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_NAME, Level, first_text
-from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.dataset.uids import IMPLICIT_LITTLE
 from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.mesh.signed_notes.study_notes import parts_of
@@ -33,9 +30,10 @@ from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.query.query import Query
 from tests.campaigns.lifecycle.hosts import with_threads
 from tests.mesh.fetching.fetch_nodes import CT, STUDY, instance
+from tests.node.erasure.erasing_nodes import held, pass_a_week
 from tests.node.erasure.test_erasure_plan import hidden
-from tests.node.erasure.test_erasures import held, pass_a_week
-from tests.node.replication.test_replicator import COPYING
+from tests.node.replication.copy_counts import COPYING
+from tests.node.stored_files import changed, store
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 
@@ -56,24 +54,7 @@ def capture(number=1):
     return instance(number, series="9", modality="OT", sop_class="1.2.840.10008.5.1.4.1.1.7")
 
 
-def changed(file, syntax="", **values):
-    data, out = pydicom.dcmread(io.BytesIO(file)), io.BytesIO()
-    data.update(values)
-    data.file_meta.TransferSyntaxUID = syntax or data.file_meta.TransferSyntaxUID
-    data.save_as(out)
-    return out.getvalue()
-
-
 REFORMAT = changed(instance(1, series="6"), ImageType=["DERIVED", "SECONDARY"])
-
-
-async def store(node, title, *files):
-    for file in files:
-        meta = file_meta_of(file)
-        announced = meta.media_class, meta.media_uid, meta.transfer_syntax, title
-        async with node.service.receive_instance(*announced) as receiver:
-            await receiver.write(memoryview(file)[meta.offset :])
-            await receiver.commit()
 
 
 async def two_clinics(mesh, *, with_copy=True):

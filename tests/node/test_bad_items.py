@@ -37,7 +37,7 @@ from tests.costs import sampled, sampled_rows
 from tests.dataset.small_files import EXPLICIT, blobs, instance
 from tests.features.export.test_archive_export import export, listed, reused
 from tests.features.migration.old_pacs import OldPacs, attach, migrate
-from tests.node.replication.test_replicator import COPYING, kept
+from tests.node.replication.copy_counts import COPYING, kept
 from tests.node.s3.test_service import connect, quiet, settled
 from tests.node.whole_nodes import local_mesh, wait_for_state
 from tests.waiting import until

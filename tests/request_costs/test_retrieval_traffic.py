@@ -14,10 +14,10 @@ from tests.features.practice_software.results.practice import image
 from tests.node.local_ids.test_local_labels import Clinics
 from tests.node.outgoing.two_holders import SERIES, with_two_holders
 from tests.node.readers.practices import receive
-from tests.node.rejections.test_rejections import send
+from tests.node.rejections.sent_files import send
 from tests.node.whole_nodes import local_mesh
 from tests.request_costs.test_counts import TABLE
-from tests.web.page.test_patients import ANNA, file
+from tests.web.page.sample_patients import ANNA, file
 
 pytestmark = pytest.mark.expensive
 

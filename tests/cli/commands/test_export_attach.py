@@ -4,7 +4,7 @@ import pytest
 
 from testbed.nodes import mesh
 from tests.features.attachments.test_attachments import PDF
-from tests.web.page.test_patients import ANNA, file
+from tests.web.page.sample_patients import ANNA, file
 
 
 @pytest.mark.journey

@@ -16,7 +16,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import found
 from meshpacs.node.core.pending_changes import pending_changes
 from testbed.nodes import mesh
-from tests.web.page.test_patients import ANNA, file
+from tests.web.page.sample_patients import ANNA, file
 from tests.web.page.test_scheduled import store_irregular_entry
 
 EVA = Entry("Müller, Eva", "4711", modality="CT", description="Chest", accession="A1")

@@ -3,7 +3,6 @@
 import io
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,6 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.common.fetch_results import NoHolderFound, StudyLost
 from meshpacs.common.instances import InstanceEntry, content_root
 from meshpacs.dataset.attributes import Level, Value
-from meshpacs.dataset.encoding import read_data_set
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
     PATIENT_ROOT_GET,
@@ -25,20 +23,17 @@ from meshpacs.dataset.uids import (
     STUDY_ROOT_MOVE,
 )
 from meshpacs.dicom.ae_registry import RemoteAe
-from meshpacs.dicom.protocol.identifiers import FAILED_UIDS, write_request_identifier
+from meshpacs.dicom.protocol.identifiers import write_request_identifier
 from meshpacs.dicom.protocol.messages import (
     CancelRequest,
     Command,
-    GetRequest,
     GetResponse,
     MoveRequest,
-    MoveResponse,
     StoreRequest,
     StoreResponse,
     decode,
     encode,
 )
-from meshpacs.dicom.protocol.pdu import RoleSelection
 from meshpacs.dicom.scp import c_get_move as module
 from meshpacs.dicom.scp.accepted_association import LATER
 from meshpacs.dicom.scp.sub_operations import LOST
@@ -54,6 +49,16 @@ from tests.dicom.running_server import (
     run_failing_dcmtk,
     running_server,
 )
+from tests.dicom.scp.retrieving_client import (
+    GET_PAIRS,
+    ROLES,
+    RetrieveResult,
+    connected,
+    counts,
+    get,
+    send_get,
+    store_response,
+)
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node import fake_node_service
 from tests.node.fake_node_service import FakeInstanceReceiver, FakeNodeService, FakeRetrieving
@@ -63,14 +68,7 @@ from tests.waiting import until
 
 PATIENT_ID, STUDY_UID, SERIES_UID, SOP_UID = 0x0010_0020, 0x0020_000D, 0x0020_000E, 0x0008_0018
 JPEG = "1.2.840.10008.1.2.4.50"
-GET_PAIRS = (
-    (STUDY_ROOT_GET, PLAIN),
-    (PATIENT_ROOT_GET, PLAIN),
-    (CT, (EXPLICIT_LITTLE,)),
-    (MR, (EXPLICIT_LITTLE,)),
-)
 MOVE_PAIRS = ((STUDY_ROOT_MOVE, PLAIN), (PATIENT_ROOT_MOVE, PLAIN))
-ROLES = (RoleSelection(CT, scu=False, scp=True),)
 ONE = [(STUDY_UID, (STUDY,))]
 
 
@@ -86,88 +84,6 @@ def entry(
 def node_with(*sizes: int) -> FakeNodeService:
     return FakeNodeService(
         held={entry(n, size): bytes([n]) * size for n, size in enumerate(sizes, 1)}
-    )
-
-
-@dataclass
-class RetrieveResult:
-    """The requests and responses that a C-GET or C-MOVE has caused."""
-
-    instances: dict[str, bytes] = field(default_factory=dict)
-    """Data sets of a C-GET by SOP Instance UID."""
-    pending: list[GetResponse | MoveResponse] = field(default_factory=list)
-    end: GetResponse | MoveResponse = field(default_factory=GetResponse)
-    failed: tuple[str, ...] = ()
-
-    @property
-    def counts(self) -> tuple[int | None, ...]:
-        """Remaining, completed, failed, warning."""
-        return counts(self.end)
-
-    def take(self, response: GetResponse | MoveResponse, data: bytes) -> bool:
-        """Note a response. Returns whether it is the final one."""
-        if response.status == 0xFF00:
-            self.pending.append(response)
-            return False
-        self.end = response
-        if data:
-            failed = read_data_set(data, explicit=True, default="ascii").record[FAILED_UIDS]
-            self.failed = tuple(map(str, failed))
-        return True
-
-
-def counts(response: GetResponse | MoveResponse) -> tuple[int | None, ...]:
-    return response.remaining, response.completed, response.failed, response.warning
-
-
-@asynccontextmanager
-async def connected(node, *, pairs=GET_PAIRS, **options) -> AsyncIterator[Requestor]:
-    """An association with a server of this node. `options` are those of `running_server`."""
-    async with (
-        running_server(node, **options) as server,
-        server.associate(pairs=pairs, roles=ROLES) as requestor,
-    ):
-        yield requestor
-
-
-async def send_get(
-    requestor: Requestor, keys, *, level=Level.STUDY, root=STUDY_ROOT_GET, raw: bytes | None = None
-) -> None:
-    context = requestor.agreement.of(root)[0]
-    request = GetRequest(has_data=True, message_id=9, sop_class=root)
-    identifier = write_request_identifier(level, keys, explicit=True) if raw is None else raw
-    await requestor.connection.send(context.id, request, identifier)
-
-
-async def get(
-    requestor: Requestor,
-    keys: list[tuple[int, Value]],
-    *,
-    answer: int = 0,
-    cancel_after: int | None = None,
-    **options: Any,
-) -> RetrieveResult:
-    """Perform a C-GET and answer its sub-operations with this status."""
-    await send_get(requestor, keys, **options)
-    result = RetrieveResult()
-    while True:
-        if cancel_after is not None and len(result.instances) == cancel_after:
-            await requestor.connection.send(1, CancelRequest(responded_id=9))
-            cancel_after = None
-        context_id, command, data = await requestor.receive()
-        if isinstance(command, StoreRequest):
-            result.instances[command.sop_uid] = data
-            await requestor.connection.send(context_id, store_response(command, answer))
-        elif result.take(command, data):
-            return result
-
-
-def store_response(request: StoreRequest, status: int) -> Command:
-    return StoreResponse(
-        responded_id=request.message_id,
-        status=status,
-        sop_class=request.sop_class,
-        sop_uid=request.sop_uid,
     )
 
 

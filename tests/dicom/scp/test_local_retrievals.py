@@ -8,7 +8,8 @@ from meshpacs.dataset.uids import IMPLICIT_LITTLE, PATIENT_ROOT_GET, STUDY_ROOT_
 from meshpacs.dicom.ae_registry import RemoteAe
 from testbed.images import SMALL_SIDE, Study, slices
 from tests.dicom.running_server import CT, PLAIN, FakeAeRegistry
-from tests.dicom.scp.test_c_get_move import GET_PAIRS, PATIENT_ID, STUDY_UID, connected, get
+from tests.dicom.scp.retrieving_client import GET_PAIRS, connected, get
+from tests.dicom.scp.test_c_get_move import PATIENT_ID, STUDY_UID
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.outgoing.two_holders import Clinic
 from tests.node.whole_nodes import local_mesh

@@ -3,7 +3,6 @@
 import json
 import re
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime
 from functools import partial
 
 import pytest
@@ -27,25 +26,14 @@ from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.features.prefetch.worklist import day_json
 from meshpacs.node.worklist import performed_steps
 from tests.dicom.running_server import running_server
-from tests.node.rejections.test_rejections import (
-    CT,
-    RIGHT,
-    STUDY,
-    WRONG,
-    instance,
-    item,
-    note,
-    send,
-)
+from tests.dicom.scp.dates import today
+from tests.node.rejections.sent_files import CT, STUDY, send
+from tests.node.rejections.test_rejections import RIGHT, WRONG, instance, item, note
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 EVA = {"PatientName": "Müller^Eva", "PatientBirthDate": "19700101"}
 STEP = "1.2.7.5"
-
-
-def today():
-    return f"{datetime.now(UTC).astimezone():%Y%m%d}"
 
 
 def schedule(node, accession="A1", study=STUDY, date=None):

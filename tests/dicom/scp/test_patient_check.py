@@ -16,22 +16,17 @@ from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, Status
 from meshpacs.query.same_person import Demographics
 from tests.dicom.running_server import MR, running_server
-from tests.dicom.scp.test_c_find import find
-from tests.dicom.scp.test_c_get_move import (
+from tests.dicom.scp.retrieving_client import (
     GET_PAIRS,
-    ONE,
-    PATIENT_ID,
     ROLES,
-    SERIES_UID,
-    STUDY_UID,
     RetrieveResult,
     connected,
     counts,
-    entry,
     get,
-    node_with,
     send_get,
 )
+from tests.dicom.scp.test_c_find import find
+from tests.dicom.scp.test_c_get_move import ONE, PATIENT_ID, SERIES_UID, STUDY_UID, entry, node_with
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import FOUND, NORD, STUDY, SUED
 

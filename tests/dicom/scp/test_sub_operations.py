@@ -24,6 +24,7 @@ from meshpacs.node.delivery import DeliveryInterrupted
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from testbed.nodes import free_ports
 from tests.dicom.running_server import run_dcmtk, run_failing_dcmtk, running_server
+from tests.dicom.scp.retrieving_client import RetrieveResult, connected, counts
 from tests.dicom.scp.test_c_get_move import (
     INSTANCES,
     MOVE_PAIRS,
@@ -34,9 +35,6 @@ from tests.dicom.scp.test_c_get_move import (
     STUDY_UID,
     WANTED,
     KnownAes,
-    RetrieveResult,
-    connected,
-    counts,
     entry,
     move,
     node_with,

@@ -40,7 +40,8 @@ from tests.dicom.running_server import (
     running_server,
 )
 from tests.dicom.running_server import PLAIN as FIND_PLAIN
-from tests.dicom.scp.test_c_get_move import MOVE_PAIRS, ONE, connected, get, move, storescp
+from tests.dicom.scp.retrieving_client import connected, get
+from tests.dicom.scp.test_c_get_move import MOVE_PAIRS, ONE, move, storescp
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.sample_views import STUDY
 from tests.node.whole_nodes import LocalNode, local_mesh

@@ -14,7 +14,8 @@ from meshpacs.dicom.scu import c_store_thread
 from meshpacs.dicom.tcp_transport import TcpTransport
 from tests.dataset.small_files import dataset, store
 from tests.dicom.running_server import running_server
-from tests.dicom.scp.test_c_get_move import MOVE_PAIRS, STUDY_UID, KnownAes, connected, get, move
+from tests.dicom.scp.retrieving_client import connected, get
+from tests.dicom.scp.test_c_get_move import MOVE_PAIRS, STUDY_UID, KnownAes, move
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.whole_nodes import local_mesh
 

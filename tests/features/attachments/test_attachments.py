@@ -15,7 +15,7 @@ from meshpacs.query.query import Query
 from tests.features.export.test_exports import run, written
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
-from tests.web.page.test_patients import ANNA, file
+from tests.web.page.sample_patients import ANNA, file
 
 PDF = b"%PDF-1.4\nof odd length\n%%EOF\n"
 

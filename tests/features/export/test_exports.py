@@ -19,7 +19,7 @@ from meshpacs.web.page.studies.export import index_writer
 from meshpacs.web.page.texts import texts_in
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import ANNA, BELA, file
+from tests.web.page.sample_patients import ANNA, BELA, file
 from tests.web.sharing.clinic import file_of
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")  # pydicom warns of its files

@@ -32,10 +32,11 @@ from testbed.nodes import free_ports
 from tests.dicom.scp.test_mpps import begun, ended, modality
 from tests.features.forwarding.receivers import storage_scp, webhook
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.test_additions import LETTER, capture, changed, erase, store
+from tests.node.stored_files import changed, store
+from tests.node.test_additions import LETTER, capture, erase
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
 from tests.waiting import until
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 pytestmark = pytest.mark.expensive
 

@@ -23,10 +23,11 @@ from meshpacs.mesh.transport import pacer
 from meshpacs.node.audit.xml_messages import xml_message
 from meshpacs.query.query import Query
 from tests.dicom.running_server import run_dcmtk, running_server
-from tests.node.replication.test_replicator import FAST
+from tests.node.replication.copy_counts import FAST
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
-from tests.web.page.test_patients import ANNA, BELA, browser, file, instance
+from tests.web.page.sample_patients import ANNA, BELA, browser, file
+from tests.web.page.test_patients import instance
 
 KNEE = Entry("Muster^Anna", "4711", "19700101", modality="MR", description="MR knee")
 HERS = ANNA | {"IssuerOfPatientID": "NORD"}

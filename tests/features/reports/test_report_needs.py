@@ -17,11 +17,11 @@ from meshpacs.node.worklist.ordered_studies import OrderedStudy
 from meshpacs.web.page.studies import studies, study_filters
 from meshpacs.web.users import User
 from tests.dataset.small_files import instance
-from tests.dicom.scp.test_mpps import today
+from tests.dicom.scp.dates import today
 from tests.features.reports.test_report_states import image, listed, send, two
 from tests.features.reports.test_reports import PDF
 from tests.node.erasure.test_erasure_list import start_without
-from tests.web.page.test_patients import ANNA, browser
+from tests.web.page.sample_patients import ANNA, browser
 
 __all__ = ["two"]
 

@@ -11,10 +11,10 @@ from meshpacs.features.reports.versions import Lineage
 from meshpacs.features.reports.views import DraftView, ReportStatus, ReportView
 from meshpacs.node.search import sorted_page
 from tests.dataset.small_files import instance
-from tests.dicom.scp.test_mpps import today
+from tests.dicom.scp.dates import today
 from tests.features.reports.test_reports import PDF
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import ANNA, browser, file
+from tests.web.page.sample_patients import ANNA, browser, file
 from tests.web.page.viewer_studies import code
 
 

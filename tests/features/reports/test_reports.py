@@ -18,7 +18,7 @@ from tests.deidentification.samples import cleaned
 from tests.features.attachments.test_attachments import PDF
 from tests.features.export.test_exports import run
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import ANNA, file
+from tests.web.page.sample_patients import ANNA, file
 
 TEXT = "Größe 3|4 ^~\\& <script>alert(1)</script>\n\n  肺: unauffällig."
 SIGNER = "Dr. Jörg Weiß"

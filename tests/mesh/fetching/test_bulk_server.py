@@ -66,13 +66,6 @@ SMALL = b"a small instance"
 NOWHERE = Digest(b"\7" * 32)
 
 
-async def answer_until_end(end: End, source: SampleSource) -> None:
-    try:
-        await answer_requests(end, source)
-    except Unavailable:
-        return
-
-
 async def test_leaves_are_answered_in_the_order_of_the_requests() -> None:
     mine, theirs = pipe()
     source = SampleSource(BIG, SMALL)

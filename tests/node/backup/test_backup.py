@@ -5,7 +5,6 @@ import json
 import shutil
 import sqlite3
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -15,43 +14,22 @@ from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.node.backup import coding
 from meshpacs.node.backup import folder as backup_folder
-from meshpacs.node.backup.backup import BackupDone, back_up
 from meshpacs.node.backup.folder import INDEX
 from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.intervals import Intervals
 from tests.mesh.fetching.fetch_nodes import instance
+from tests.node.backup.backed_up_nodes import lose_and_restore, quiet, save, uid
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
 from tests.waiting import until
 
 QUICK = Intervals(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
 
 
-def quiet(_done: int, _total: int) -> None:
-    """Show no progress."""
-
-
-async def save(node: LocalNode, folder: Path, **options: bool) -> BackupDone:
-    return await trio.to_thread.run_sync(partial(back_up, node.home, folder, quiet, **options))
-
-
-def uid(number: int) -> str:
-    return f"1.2.826.0.1.{number}"
-
-
 def only_image(archive: Path) -> Path:
     (image,) = archive.glob("blobs/??/*")
     return image
-
-
-async def lose_and_restore(node: LocalNode, folder: Path) -> None:
-    """The node's machine is lost; another one gets the backup."""
-    await node.stop()
-    paper = backup_folder.BackupFolder.open(folder, node.home).coding.key
-    shutil.rmtree(node.home.folder)
-    await trio.to_thread.run_sync(restore, folder, node.home, quiet, None, paper)
-    await node.start()
 
 
 @pytest.mark.expensive

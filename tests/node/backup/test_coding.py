@@ -17,7 +17,8 @@ from meshpacs.node.backup.folder import BackupFolder, BackupRecord, KeyNeeded
 from meshpacs.node.backup.old_home import OldHome
 from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.s3.setup import S3Setup
-from tests.node.backup.test_backup import images_in, quiet, save, uid
+from tests.node.backup.backed_up_nodes import quiet, save, uid
+from tests.node.backup.test_backup import images_in
 from tests.node.whole_nodes import local_mesh, study, uids
 
 OTHER = BucketKey(bytes(32))

@@ -15,7 +15,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.node.incoming.receiver import import_offline
 from meshpacs.query.query import Query
-from tests.node.backup.test_backup import save
+from tests.node.backup.backed_up_nodes import save
 from tests.node.corrections import test_moves
 from tests.node.erasure.test_patient_traces import ANNA, BELA, file, has_anna
 from tests.node.ownership.test_handovers import states

@@ -14,14 +14,8 @@ from meshpacs.node.health.views import PeerState
 from meshpacs.node.outgoing.gate import OtherMember
 from meshpacs.node.s3.setup import S3Setup
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.node.backup.test_backup import (
-    lose_and_restore,
-    only_image,
-    quiet,
-    replace_archive_disk,
-    save,
-    uid,
-)
+from tests.node.backup.backed_up_nodes import lose_and_restore, quiet, save, uid
+from tests.node.backup.test_backup import only_image, replace_archive_disk
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
 from tests.waiting import until
 

@@ -11,7 +11,7 @@ from meshpacs.cli.main import meshpacs
 from meshpacs.common.errors import Damaged
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
-from tests.node.backup.test_backup import quiet, save
+from tests.node.backup.backed_up_nodes import quiet, save
 from tests.node.whole_nodes import local_mesh, study, uids
 
 

@@ -21,8 +21,8 @@ from meshpacs.node.outgoing.gate import (
 )
 from meshpacs.node.signed_notes import exchange
 from meshpacs.query.query import Query, Status
-from tests.node.backup.test_backup import lose_and_restore, save, uid
-from tests.node.replication.test_replicator import COPYING
+from tests.node.backup.backed_up_nodes import lose_and_restore, save, uid
+from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import until
 

@@ -12,7 +12,7 @@ from meshpacs.node.backup.backup import note_made
 from meshpacs.node.backup.restore import check
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import Config
-from tests.node.backup.test_backup import lose_and_restore, save
+from tests.node.backup.backed_up_nodes import lose_and_restore, save
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
 

@@ -8,8 +8,8 @@ import trio
 
 from meshpacs.common.errors import Unavailable
 from tests.campaigns.lifecycle.hosts import Host
-from tests.node.backup.test_backup import uid
-from tests.node.replication.test_replicator import instances, kept
+from tests.node.backup.backed_up_nodes import uid
+from tests.node.replication.copy_counts import instances, kept
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
 

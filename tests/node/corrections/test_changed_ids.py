@@ -6,7 +6,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME
 from meshpacs.node.patients.views import Relation
 from tests.features.practice_software.results.practice import image
-from tests.node.rejections.test_rejections import send
+from tests.node.rejections.sent_files import send
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

@@ -12,7 +12,7 @@ from meshpacs.node.corrections import corrections
 from meshpacs.transcoding.corrections import new_values
 from meshpacs.transcoding.transfer_syntax import installed
 from tests.dataset.small_files import corpus, dataset, store, tag_of, without_originals
-from tests.node.replication.test_replicator import COPYING
+from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

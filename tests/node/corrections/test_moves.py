@@ -17,7 +17,7 @@ from meshpacs.node.corrections.patient_corrections import StudyPart, typed_value
 from meshpacs.node.outgoing.gate import LocalUser
 from tests.dataset.small_files import instance
 from tests.node.corrections.test_parts import FILES, SERIES, STUDY
-from tests.node.erasure.test_erasures import pass_a_week
+from tests.node.erasure.erasing_nodes import pass_a_week
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.sharing.clinic import CT, file_of

@@ -12,7 +12,7 @@ from tests.features.research.collections.lab import research
 from tests.node.used_home import STUDY
 from tests.node.whole_nodes import uids
 from tests.waiting import until
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 pytestmark = pytest.mark.expensive
 

@@ -7,7 +7,8 @@ from unittest import mock
 from meshpacs.archive import vacuum
 from meshpacs.node.core.checks import Report
 from meshpacs.node.erasure import compaction
-from tests.node.erasure.test_erasures import FILES, erase, pass_a_week
+from tests.node.erasure.erasing_nodes import pass_a_week
+from tests.node.erasure.test_erasures import FILES, erase
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

@@ -6,7 +6,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import CT, EXPLICIT, dataset, instance
-from tests.node.backup.test_backup import lose_and_restore, replace_archive_disk, save
+from tests.node.backup.backed_up_nodes import lose_and_restore, save
+from tests.node.backup.test_backup import replace_archive_disk
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.page.browser import Browser

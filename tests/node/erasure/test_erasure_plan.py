@@ -7,7 +7,8 @@ import pytest
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.mesh.signed_notes.study_notes import MOST_PARTS, STOPPABLE_S, Act
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.erasure.test_erasures import FILES, erase, held, pass_a_week
+from tests.node.erasure.erasing_nodes import held, pass_a_week
+from tests.node.erasure.test_erasures import FILES, erase
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

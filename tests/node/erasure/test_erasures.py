@@ -10,34 +10,21 @@ import trio.testing
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.selection import Selection
-from meshpacs.mesh.signed_notes.erasure_steps import UNCONFIRMED_HOURS
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, StudyNotes
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.study_state.views import ReceiptState
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.mesh.signed_notes.test_note_sync import notes_about
-from tests.node.replication.test_replicator import COPYING, kept
+from tests.node.erasure.erasing_nodes import held, pass_a_week
+from tests.node.replication.copy_counts import COPYING, kept
 from tests.node.whole_nodes import local_mesh, study, wait_for_state
 from tests.waiting import until
 
 FILES = {str(n): instance(n) for n in range(3)}
 
 
-def held(node):
-    return len(node.context.archive.study_entries(STUDY))
-
-
 async def erase(node, **options):
     return await node.service.erasures.erase(STUDY, "wrong-patient", confirmed=True, **options)
-
-
-async def pass_a_week(node, monkeypatch):
-    """Let the node believe that it is a week later."""
-    store = node.service.erasures._store
-    monkeypatch.setattr(store, "_wall", lambda wall=store._wall: wall() + STOPPABLE_S * 1_000_000)
-    hidden = [bytes.fromhex(name) for name in node.context.archive.hidden.names()]
-    await store.do(lambda _: store.table.count_hour(hidden * UNCONFIRMED_HOURS))
-    await node.service.erasures.erased_copies.apply()
 
 
 async def receipts(node):

@@ -10,7 +10,7 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.erasure import erased_copies, erasure_list, expired_studies
 from meshpacs.node.erasure.checks import erasure_problems
-from tests.node.erasure.test_erasures import pass_a_week
+from tests.node.erasure.erasing_nodes import pass_a_week
 from tests.node.erasure.test_retention import dated
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until

@@ -10,7 +10,7 @@ from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.web.users import UserRole
 from tests.node.decisions.test_resolver import add_item, items
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import ANNA, BELA, browser, file
+from tests.web.page.sample_patients import ANNA, BELA, browser, file
 
 
 @pytest.fixture

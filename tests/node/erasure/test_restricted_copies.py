@@ -6,8 +6,9 @@ from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.protocol.messages import ConfirmHeld, ReadHidden
 from meshpacs.node.erasure import restricted_copies
 from tests.mesh.fetching.fetch_nodes import STUDY
+from tests.node.erasure.erasing_nodes import held, pass_a_week
 from tests.node.erasure.test_erasure_plan import hidden
-from tests.node.erasure.test_erasures import FILES, held, pass_a_week
+from tests.node.erasure.test_erasures import FILES
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

@@ -16,7 +16,7 @@ from meshpacs.node.health.health_sharing import FIGURES_S, REFUSAL, REPEAT_S, is
 from meshpacs.node.health.views import Verdict
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.health.monitored_nodes import has_verdict, quick_checks  # noqa: F401
-from tests.node.replication.test_replicator import COPYING
+from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
 

@@ -14,7 +14,7 @@ from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.home import Home
 from meshpacs.node.health import disks
 from tests.archive.files.test_image_folders import move
-from tests.node.backup.test_backup import quiet, save, uid
+from tests.node.backup.backed_up_nodes import quiet, save, uid
 from tests.node.whole_nodes import local_mesh, study, uids
 
 

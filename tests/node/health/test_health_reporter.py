@@ -10,7 +10,7 @@ from meshpacs.node.health.health_reporter import assess
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.study_state.views import ReceiptState, ReceiptView
-from tests.node.replication.test_replicator import COPYING, kept
+from tests.node.replication.copy_counts import COPYING, kept
 from tests.node.sample_views import ERASURE, PEER, STATUS, SUED
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until

@@ -5,9 +5,9 @@ import pytest
 from meshpacs.cli.commands.status import problem_lines
 from meshpacs.common.problems import Health
 from meshpacs.node.core.view_json import to_json
-from tests.node.backup.test_backup import save
+from tests.node.backup.backed_up_nodes import save
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import ANNA, browser, file
+from tests.web.page.sample_patients import ANNA, browser, file
 
 
 async def risks(node):

@@ -20,14 +20,14 @@ from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.node.patients.person import patient_in
 from meshpacs.query.parser import parse_query
 from tests.dicom.running_server import PLAIN, FakeAeRegistry
+from tests.dicom.scp.dates import today
+from tests.dicom.scp.retrieving_client import GET_PAIRS, connected, get
 from tests.dicom.scp.test_c_find import find
-from tests.dicom.scp.test_c_get_move import GET_PAIRS, connected, get
-from tests.dicom.scp.test_mpps import today
 from tests.features.practice_software.results.practice import image
-from tests.node.rejections.test_rejections import encoded, send
+from tests.node.rejections.sent_files import encoded, send
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 pytestmark = pytest.mark.expensive
 

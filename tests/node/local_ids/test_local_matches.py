@@ -7,14 +7,14 @@ from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.features.prefetch import prefetcher
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
-from tests.dicom.scp.test_mpps import today
+from tests.dicom.scp.dates import today
 from tests.features.export.test_exports import written
 from tests.features.practice_software.results.practice import image
 from tests.features.prefetch import test_prefetcher
 from tests.node.local_ids.test_local_labels import CAPTURE, OWN, PRIOR, Clinics
-from tests.node.rejections.test_rejections import send
+from tests.node.rejections.sent_files import send
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 pytestmark = pytest.mark.expensive
 

@@ -11,7 +11,7 @@ from tests.node.readers.practices import listed, receive
 from tests.node.whole_nodes import local_mesh
 from tests.web.dicomweb.test_patient_root import uids
 from tests.web.dicomweb.web_client import web_client
-from tests.web.page.test_patients import ANNA, BELA, file
+from tests.web.page.sample_patients import ANNA, BELA, file
 
 
 @pytest.mark.expensive

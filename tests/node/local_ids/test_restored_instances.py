@@ -12,18 +12,17 @@ from meshpacs.node.incoming.receiver import import_offline
 from meshpacs.node.patients.person import record_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.transcoding.relabelling import Label, relabelled
-from tests.dicom.scp.test_c_get_move import GET_PAIRS, connected, get
+from tests.dicom.scp.retrieving_client import GET_PAIRS, connected, get
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.erasure.test_erasures import held
-from tests.node.replication.test_replicator import kept
+from tests.node.erasure.erasing_nodes import held
+from tests.node.replication.copy_counts import kept
+from tests.node.stored_files import changed, store
 from tests.node.test_additions import (
     IMAGES,
-    changed,
     erase,
     owned,
     short_pauses,  # noqa: F401 - a fixture
     shown,
-    store,
     two_clinics,
 )
 from tests.node.whole_nodes import local_mesh

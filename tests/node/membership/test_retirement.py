@@ -8,7 +8,7 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.member_requests import NoAnswer
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.replication.test_replicator import COPYING, instances
+from tests.node.replication.copy_counts import COPYING, instances
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
 

@@ -34,7 +34,7 @@ from tests.dicom.running_server import FakeAeRegistry, running_server
 from tests.features.practice_software.results.practice import Practice
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.fake_node_service import FakeNodeService
-from tests.node.replication.test_replicator import COPYING, kept
+from tests.node.replication.copy_counts import COPYING, kept
 from tests.node.whole_nodes import LocalNode, local_mesh, study
 from tests.waiting import until
 from tests.web.asgi_client import TOKEN, ask

@@ -9,7 +9,7 @@ from meshpacs.archive.index.search import OWN_OF_STUDY
 from meshpacs.common.errors import MeshError
 from tests.campaigns.lifecycle.hosts import with_threads
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.node.test_additions import store
+from tests.node.stored_files import store
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

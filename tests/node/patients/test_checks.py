@@ -10,7 +10,7 @@ from meshpacs.node.corrections.patient_corrections import typed_values
 from tests.archive.versions.test_split_studies import as_of_earlier_release, never_split
 from tests.features.practice_software.results.practice import image
 from tests.node.ownership.test_handovers import states
-from tests.node.rejections.test_rejections import send
+from tests.node.rejections.sent_files import send
 from tests.node.restrictions.test_covered_studies import notes
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until

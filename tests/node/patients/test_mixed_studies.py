@@ -21,15 +21,16 @@ from meshpacs.web.users import UserRole
 from tests.costs import sampled
 from tests.dataset.small_files import instance, take
 from tests.dicom.running_server import PLAIN, FakeAeRegistry, running_server
+from tests.dicom.scp.retrieving_client import connected, get
 from tests.dicom.scp.test_c_find import find
-from tests.dicom.scp.test_c_get_move import connected, get, move
+from tests.dicom.scp.test_c_get_move import move
 from tests.dicom.scp.test_sub_operations import share, wait_for_sharers
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.readers.practices import receive, search
 from tests.node.whole_nodes import local_mesh
 from tests.patient_pairs import keywords
 from tests.web.dicomweb.web_client import web_client
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 BORN = "19700214"
 NAMES = (

@@ -7,10 +7,10 @@ from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from tests.features.practice_software.results.practice import image
-from tests.node.rejections.test_rejections import send
+from tests.node.rejections.sent_files import send
 from tests.node.whole_nodes import local_mesh
 from tests.patient_pairs import each_pair, keywords
-from tests.web.page.test_patients import ANNA, file
+from tests.web.page.sample_patients import ANNA, file
 
 
 async def relations(node, study_uid):

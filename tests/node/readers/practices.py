@@ -12,7 +12,7 @@ from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.parser import parse_query
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.replication.test_replicator import COPYING
+from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import LocalNode, local_mesh, uids
 from tests.waiting import until
 

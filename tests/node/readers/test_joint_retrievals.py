@@ -26,7 +26,8 @@ from meshpacs.query.delivery import DeliveryOrder
 from meshpacs.query.mixed_studies import SelectedPatient, patient_of
 from tests.costs import sampled
 from tests.dicom.running_server import PLAIN, running_server
-from tests.dicom.scp.test_c_get_move import connected, get, move
+from tests.dicom.scp.retrieving_client import connected, get
+from tests.dicom.scp.test_c_get_move import move
 from tests.dicom.scp.test_sub_operations import share, wait_for_sharers
 from tests.node.fake_node_service import FakeNodeService
 from tests.node.readers.practices import ANNA, OTTO, STUDY, image, practices, receive, search

@@ -2,15 +2,13 @@
 
 import pytest
 from pydicom.dataset import Dataset
-from pydicom.filebase import DicomBytesIO
-from pydicom.filewriter import write_dataset
 
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, IMPLICIT_LITTLE, KEY_OBJECT_SELECTION
 from meshpacs.node.rejections.rejection_note import REASONS, RejectionNote, read_rejection_note
+from tests.node.rejections.sent_files import CT, STUDY, encoded, send
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 
-STUDY, CT = "1.2.7", "1.2.840.10008.5.1.4.1.1.2"
 WRONG, RIGHT, NOTE = "1.2.7.1.1", "1.2.7.1.2", "1.2.7.9.1"
 
 
@@ -36,22 +34,6 @@ def note(code="113037", scheme="DCM"):
         ConceptNameCodeSequence=[item(CodeValue=code, CodingSchemeDesignator=scheme)],
         CurrentRequestedProcedureEvidenceSequence=[item(ReferencedSeriesSequence=series)],
     )
-
-
-def encoded(data, syntax=EXPLICIT_LITTLE):
-    file = DicomBytesIO()
-    file.is_little_endian, file.is_implicit_VR = True, syntax == IMPLICIT_LITTLE
-    write_dataset(file, data)
-    return file.getvalue()
-
-
-async def send(node, data, title="CT1", *, look=True):
-    uids = data.SOPClassUID, data.SOPInstanceUID
-    async with node.service.receive_instance(*uids, EXPLICIT_LITTLE, title) as receiver:
-        await receiver.write(memoryview(encoded(data)))
-        await receiver.commit()
-    if look:
-        await node.service.gate.wait_hidden(STUDY)
 
 
 def images(node):

@@ -6,7 +6,8 @@ from meshpacs.archive.versions import reindexing
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.node import additions
 from meshpacs.node.repair import archive_check
-from tests.node.test_additions import capture, changed, owned, shown, store, two_clinics
+from tests.node.stored_files import changed, store
+from tests.node.test_additions import capture, owned, shown, two_clinics
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

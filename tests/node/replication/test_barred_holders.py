@@ -6,9 +6,10 @@ from meshpacs.common.problem_kinds import ProblemKinds
 from meshpacs.node.additions import Additions
 from meshpacs.node.replication.checks import copy_problems
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.erasure.test_erasures import held
-from tests.node.replication.test_replicator import COPYING
-from tests.node.test_additions import IMAGES, capture, store
+from tests.node.erasure.erasing_nodes import held
+from tests.node.replication.copy_counts import COPYING
+from tests.node.stored_files import store
+from tests.node.test_additions import IMAGES, capture
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

@@ -10,7 +10,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.repair.own_studies import UnlistedImages
 from meshpacs.node.replication import endangered_manifests
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
-from tests.node.backup.test_backup import uid
+from tests.node.backup.backed_up_nodes import uid
 from tests.node.replication.test_forgotten_instances import COPIES, count, diverged, grow
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until

@@ -11,7 +11,7 @@ from meshpacs.node.erasure.local_deletion import LastCopy
 from meshpacs.node.health.views import PeerState
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.readers.practices import ANNA, OTHER, image, listed, practices, receive
-from tests.node.replication.test_replicator import instances, kept
+from tests.node.replication.copy_counts import instances, kept
 from tests.node.whole_nodes import local_mesh, wait_for_state
 from tests.waiting import until
 

@@ -20,32 +20,18 @@ from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication import copy_maker, leased_copy_eviction
 from meshpacs.node.replication.copy_server import CopyServer
-from meshpacs.node.replication.intervals import Intervals
 from meshpacs.query.query import Ball, Status
 from tests.dataset.small_files import stored_file
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.node.replication.copy_counts import COPYING, FAST, instances, kept
 from tests.node.replication.copying_nodes import eventually
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, wait_for_state
 from tests.waiting import until
-
-FAST = Intervals(look_s=0.1, quiet_s=0.1, growing_s=1.0, offer_s=0.5)
-COPYING = {"copies_least": 2, "copies_space_gib": 1, "copy_intervals": FAST}
 
 STUDIES = [f"1.2.826.0.1.{number}" for number in range(12)]
 
 
 # ---------------------------------------------------------------- whole nodes
-
-
-def instances(nodes, uid):
-    """How many instances of a study each node has."""
-    return [len(node.context.archive.study_entries(uid)) for node in nodes]
-
-
-def kept(node):
-    """By study, how many copies count, as the deciding node has it."""
-    con = node.service.copies.store._con
-    return dict(con.execute("SELECT study_uid, good FROM studies"))
 
 
 @pytest.mark.expensive

@@ -13,7 +13,7 @@ from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.views import StudyPatient
 from tests.dataset.small_files import instance
 from tests.features.migration.test_migration import COPYING
-from tests.node.backup.test_backup import save
+from tests.node.backup.backed_up_nodes import save
 from tests.node.backup.test_old_home_import import correct, imported, same_notes
 from tests.node.restrictions.test_covered_studies import (
     FIRST,

@@ -12,7 +12,7 @@ from meshpacs.node.outgoing.gate import OtherMember
 from meshpacs.node.restrictions.views import MovedStudy
 from tests.dataset.small_files import dataset, instance
 from tests.dataset.small_files import store as c_store
-from tests.node.backup.test_backup import lose_and_restore, save
+from tests.node.backup.backed_up_nodes import lose_and_restore, save
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
 

@@ -11,7 +11,7 @@ from meshpacs.common.errors import Damaged
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import CollectionReader
 from meshpacs.node.restrictions.table import Objection
-from tests.node.backup.test_backup import save
+from tests.node.backup.backed_up_nodes import save
 from tests.node.backup.test_old_home_import import imported
 from tests.node.restrictions.test_covered_studies import receive, withheld
 from tests.node.whole_nodes import local_mesh

@@ -25,7 +25,7 @@ from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.replication.test_replicator import COPYING, kept
+from tests.node.replication.copy_counts import COPYING, kept
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, uids
 from tests.waiting import until
 

@@ -22,7 +22,7 @@ from meshpacs.node.search import text_indexing
 from testbed.seaweedfs import ACCESS_KEY, SECRET_KEY
 from tests.archive.s3.test_storage import away
 from tests.dataset.small_files import blobs
-from tests.node.replication.test_replicator import COPYING, instances
+from tests.node.replication.copy_counts import COPYING, instances
 from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import HANG_S, until
 

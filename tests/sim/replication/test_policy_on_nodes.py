@@ -12,7 +12,7 @@ from meshpacs_sim.lab import Scenario, run
 from meshpacs_sim.replication.clinic_mesh import ClinicMesh
 from meshpacs_sim.replication.policy_runner import PolicyRunner
 from meshpacs_sim.replication.workloads import Requested, Stored, StudyWorkload
-from tests.node.replication.test_replicator import FAST
+from tests.node.replication.copy_counts import FAST
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
 

@@ -20,7 +20,6 @@ from meshpacs_sim.simulation.world import World
 from meshpacs_sim.verification.byzantine_safety import safety
 
 PATH = graph("path", 5, [(0, 1), (1, 2), (2, 3), (3, 4)])
-SHORT_US = 2 * SECOND
 
 
 def world_of(shape: Graph, *observers: Observer, seed: int = 4, studies: int = 5) -> World:

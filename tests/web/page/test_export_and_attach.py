@@ -12,7 +12,7 @@ from meshpacs.web.page.texts import texts_in
 from meshpacs.web.users import UserRole
 from tests.features.attachments.test_attachments import PDF
 from tests.node.whole_nodes import local_mesh, uids
-from tests.web.page.test_patients import BELA, browser, file
+from tests.web.page.sample_patients import BELA, browser, file
 
 
 @pytest.fixture

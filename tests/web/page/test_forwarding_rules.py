@@ -7,7 +7,7 @@ from testbed.nodes import free_ports
 from tests.features.forwarding.test_forwarding import Clinic
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 
 @pytest.mark.expensive

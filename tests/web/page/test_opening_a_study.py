@@ -11,7 +11,7 @@ from meshpacs.web.page.viewer import early_listing
 from meshpacs.web.page.viewer.images import RETURNED
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 from tests.web.sharing.clinic import STUDY, file_of
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")

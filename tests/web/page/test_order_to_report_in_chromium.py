@@ -13,7 +13,8 @@ from pynetdicom import AE
 from meshpacs.node.core.home import Home
 from meshpacs.web.users import UserRole, add_user, change_user
 from testbed.nodes import free_ports, mesh
-from tests.dicom.scp.test_mpps import MPPS, STEP, begun, ended, today
+from tests.dicom.scp.dates import today
+from tests.dicom.scp.test_mpps import MPPS, STEP, begun, ended
 from tests.features.practice_software.results.practice import EVA, gdt_fields, gdt_file
 from tests.interop.hl7_receivers import HERE, hl7_receiver
 from tests.interop.peer import run

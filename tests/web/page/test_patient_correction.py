@@ -7,7 +7,7 @@ import pytest
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import ANNA, BELA, browser, file
+from tests.web.page.sample_patients import ANNA, BELA, browser, file
 
 
 async def test_an_administrator_corrects_one_study_or_all(tmp_path):

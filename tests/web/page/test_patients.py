@@ -11,16 +11,9 @@ from meshpacs.web.users import UserRole
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
+from tests.web.page.sample_patients import ANNA, BELA, browser, file
 
-ANNA = {"PatientName": "Muster^Anna", "PatientBirthDate": "19700101"}
-BELA = {"PatientName": "<b>Bela</b>", "PatientBirthDate": "19550505"}
-
-
-def file(uid, number, person, date="20240101", accession="A1"):
-    return instance(
-        f"{uid}.1.1", study=uid, series=f"{uid}.1", PatientID=number, StudyDate=date,
-        AccessionNumber=accession, **person,
-    )  # fmt: skip
+__all__ = ["browser"]
 
 
 @pytest.fixture
@@ -37,13 +30,6 @@ async def nord(tmp_path):
         }
         await sued.take_in(tmp_path / "s", there)
         yield nord.service
-
-
-async def browser(node, folder, role=UserRole.STAFF):
-    (folder / "web").mkdir(parents=True)
-    person = Browser(node, folder / "web", role)
-    await person.sign_in()
-    return person
 
 
 async def test_staff_link_the_numbers_of_one_person_after_seeing_whose_they_are(nord, tmp_path):

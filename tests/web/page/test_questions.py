@@ -5,7 +5,7 @@ import pytest
 from meshpacs.web.users import UserRole
 from tests.features.questions.test_questions import TEXT, reaches
 from tests.node.readers.practices import STUDY, practices
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 
 @pytest.mark.journey

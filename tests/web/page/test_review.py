@@ -13,7 +13,7 @@ from meshpacs.web.users import UserRole
 from tests.deidentification.samples import KEY, PATIENT, ULTRASOUND, image, read
 from tests.features.research.reviews.test_reviews import SUBJECTS, take_in
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from meshpacs.web.users import UserRole
 from tests.features.reports.test_reports import PDF
 from tests.node.readers.practices import practices
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 from tests.web.sharing.clinic import IMAGE, STUDY, file_of
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")

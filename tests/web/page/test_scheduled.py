@@ -23,13 +23,13 @@ from meshpacs.features.prefetch.worklist import appointments
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import instance
 from tests.dicom.running_server import run_dcmtk, running_server
+from tests.dicom.scp.dates import today
 from tests.dicom.scp.test_c_find import printed_values
-from tests.dicom.scp.test_mpps import today
 from tests.features.attachments.test_attachments import PDF
-from tests.node.replication.test_replicator import COPYING
+from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
-from tests.web.page.test_patients import ANNA, BELA, browser, file
+from tests.web.page.sample_patients import ANNA, BELA, browser, file
 
 FORM = {
     "family": "Muster", "given": "Anna", "patient_id": "4711", "birth_date": "1970-01-01",

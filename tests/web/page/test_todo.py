@@ -12,7 +12,7 @@ from meshpacs.web.users import UserRole
 from tests.dataset.small_files import instance
 from tests.node.rejections import test_rejections as rejections
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import ANNA, BELA, browser, file
+from tests.web.page.sample_patients import ANNA, BELA, browser, file
 
 IDA = ANNA | {"PatientName": "Muster^Ida"}
 

@@ -6,7 +6,7 @@ from meshpacs.web.tokens import TokenRole
 from meshpacs.web.users import UserRole
 from tests.node.whole_nodes import local_mesh
 from tests.web.dicomweb.web_client import web_client
-from tests.web.page.test_patients import ANNA, browser, file
+from tests.web.page.sample_patients import ANNA, browser, file
 
 STUDY = "/dicomweb/studies/1.1"
 DOWNLOADS = (

@@ -4,9 +4,9 @@ from meshpacs.dicom.scp.worklist_entries import entry_of, read_entries
 from meshpacs.features.practice_software.hl7.codec import parse
 from meshpacs.features.practice_software.hl7.mllp import FrameReader, framed
 from meshpacs.features.practice_software.hl7.receiver import Receiver
-from tests.dicom.scp.test_mpps import today
+from tests.dicom.scp.dates import today
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import ANNA, file
+from tests.web.page.sample_patients import ANNA, file
 
 
 class Clinic:

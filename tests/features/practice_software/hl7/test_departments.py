@@ -14,7 +14,7 @@ from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.features.practice_software.proposals import confirm
 from meshpacs.node.worklist.practice_store import KEPT_S
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 ENDO, MAGNESIUM = {4: "G^Stomach", 24: "Endo"}, {4: "MG^Magnesium", 24: "Lab"}
 

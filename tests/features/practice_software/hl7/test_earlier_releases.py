@@ -11,7 +11,7 @@ from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.features.practice_software.proposals import confirm
 from meshpacs.node.patients.views import Relation
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result
-from tests.web.page.test_patients import ANNA as STORED
+from tests.web.page.sample_patients import ANNA as STORED
 
 TWO_IDS = "PID||E9|4711^^^PRAXIS^MRN||Muster^Anna||19700101|F"
 """0.4.0 chose E9."""

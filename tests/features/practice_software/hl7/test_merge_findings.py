@@ -4,7 +4,7 @@ import pytest
 
 from tests.features.practice_software.hl7.messages import order
 from tests.features.practice_software.hl7.test_proposals import AS_IRMA, IRMA, change, confirm
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 pytestmark = pytest.mark.expensive
 

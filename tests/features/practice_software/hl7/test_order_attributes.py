@@ -9,7 +9,7 @@ from meshpacs.dicom.scp.worklist_entries import read_entries, save_entry
 from meshpacs.dicom.scp.worklist_files import read_steps, tag_of
 from meshpacs.dicom.scp.worklist_warnings import warnings_of
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 ALERT = (
     "Pacemaker since 2019 & a cochlear implant on the right; <b>claustrophobia</b>, needs sedation"

@@ -10,12 +10,12 @@ from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.worklist_entries import Entry, read_entries, save_entry
 from meshpacs.features.prefetch import prefetcher
 from meshpacs.features.prefetch.worklist import day_json
-from tests.dicom.scp.test_mpps import today
+from tests.dicom.scp.dates import today
 from tests.features.practice_software.hl7.messages import ANNA, message, order
 from tests.features.prefetch.test_prefetcher import Clinics
 from tests.node.whole_nodes import uids
-from tests.web.page.test_patients import ANNA as STORED
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import ANNA as STORED
+from tests.web.page.sample_patients import browser
 
 BELA = "PID|||8||Bartok^Bela||19810325|M"
 

@@ -5,7 +5,7 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs.features.practice_software.proposals import confirm
 from tests.features.practice_software.hl7.messages import ANNA, message, order
-from tests.web.page.test_patients import BELA, browser
+from tests.web.page.sample_patients import BELA, browser
 
 MARRIED = ANNA.replace("Muster", r"<i>von\F\Neu")
 

@@ -27,7 +27,7 @@ from tests.features.practice_software.hl7.messages import ANNA, message, order, 
 from tests.features.practice_software.hl7.test_patient_messages import patient
 from tests.node.whole_nodes import wait_for_state
 from tests.waiting import until
-from tests.web.page.test_patients import BELA, browser
+from tests.web.page.sample_patients import BELA, browser
 
 pytestmark = pytest.mark.expensive
 

@@ -10,7 +10,7 @@ from meshpacs.cli.commands.report import _heading
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.features.practice_software.proposals import confirm
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
-from tests.web.page.test_patients import BELA, browser
+from tests.web.page.sample_patients import BELA, browser
 
 PDF = encodebytes(b"%PDF-1.4\n" + b" " * 2000 + b"\n%%EOF\n").decode()
 

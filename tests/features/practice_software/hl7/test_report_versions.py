@@ -11,10 +11,11 @@ from meshpacs.features.practice_software.proposals import confirm
 from meshpacs.node.worklist.practice_store import Source
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.features.practice_software.results.practice import image
-from tests.node.rejections.test_rejections import item, send
+from tests.node.rejections.sent_files import send
+from tests.node.rejections.test_rejections import item
 from tests.web.dicomweb.web_client import web_client
-from tests.web.page.test_patients import ANNA as STORED
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import ANNA as STORED
+from tests.web.page.sample_patients import browser
 
 
 def version(status, minute, text=None, **more):

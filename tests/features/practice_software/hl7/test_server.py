@@ -18,7 +18,7 @@ from meshpacs.web.users import UserRole
 from testbed.nodes import single_node
 from tests.features.practice_software.hl7.messages import ANNA, exchange, order
 from tests.node.whole_nodes import local_mesh
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 INTEROP = Path(__file__).parents[3] / "interop"
 ANY_PORT = ("127.0.0.1:0",)

@@ -12,7 +12,8 @@ from meshpacs.features.practice_software.hl7.mllp import FrameReader, framed
 from meshpacs.features.practice_software.orders import Mention, Order, place_order
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.worklist.practice_store import OrderNumbers, Source
-from tests.node.rejections.test_rejections import CT, item, send
+from tests.node.rejections.sent_files import CT, send
+from tests.node.rejections.test_rejections import item
 from tests.node.whole_nodes import local_mesh
 
 EVA = {"PatientID": "7", "PatientName": "Müller^Eva", "PatientBirthDate": "19700131"}

@@ -12,7 +12,7 @@ from pynetdicom import AE
 
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from testbed.nodes import free_ports, single_node
-from tests.dicom.scp.test_mpps import today
+from tests.dicom.scp.dates import today
 from tests.features.practice_software.results.practice import CT, image
 from tests.interop.hl7_receivers import hl7_receiver
 from tests.waiting import until

@@ -4,7 +4,7 @@ import pytest
 
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID
 from meshpacs.features.practice_software.model.charts import ID_IS_FREE, OTHER_GIVEN_NAME
-from tests.dicom.scp.test_mpps import today
+from tests.dicom.scp.dates import today
 from tests.features.practice_software.results.practice import Practice, practice_at, send_first
 from tests.node.whole_nodes import local_mesh
 from tests.patient_pairs import PAIRS, keywords

@@ -12,7 +12,8 @@ from meshpacs.features.practice_software import waiting
 from meshpacs.features.practice_software.results import results, watcher
 from meshpacs.node.core.checks import STAFF_GRACE_US
 from meshpacs.node.worklist import finished_studies
-from tests.dicom.scp.test_mpps import begun, ended, modality, today
+from tests.dicom.scp.dates import today
+from tests.dicom.scp.test_mpps import begun, ended, modality
 from tests.features.practice_software.results.practice import (
     correct,
     image,
@@ -20,10 +21,11 @@ from tests.features.practice_software.results.practice import (
     send_first,
     sent,
 )
-from tests.node.rejections.test_rejections import STUDY, WRONG, note, send
+from tests.node.rejections.sent_files import STUDY, send
+from tests.node.rejections.test_rejections import WRONG, note
 from tests.node.whole_nodes import LocalMesh
 from tests.waiting import until
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 ONE, TWO = "1.2.3", "1.2.4"
 TEXT = "a|b^c&d~e\\f\nPID|1||8\n<b>≤ 5 mm"

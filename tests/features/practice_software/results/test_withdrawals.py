@@ -27,7 +27,8 @@ from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, plan_findings
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.practice_store import Source
-from tests.dicom.scp.test_mpps import begun, ended, modality, today
+from tests.dicom.scp.dates import today
+from tests.dicom.scp.test_mpps import begun, ended, modality
 from tests.features.practice_software.hl7.messages import message
 from tests.features.practice_software.results.practice import (
     correct,
@@ -37,10 +38,11 @@ from tests.features.practice_software.results.practice import (
     send_first,
     sent,
 )
-from tests.node.rejections.test_rejections import item, send
+from tests.node.rejections.sent_files import send
+from tests.node.rejections.test_rejections import item
 from tests.node.whole_nodes import LocalMesh
 from tests.waiting import until
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 ONE = "1.2.3"
 

@@ -10,7 +10,7 @@ from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.web.users import UserRole
 from tests.features.research.collections.lab import ct, research, store
 from tests.features.research.datasets.laboratory import commands
-from tests.web.page.test_patients import browser
+from tests.web.page.sample_patients import browser
 
 pytestmark = pytest.mark.expensive
 

@@ -18,7 +18,7 @@ from meshpacs.node.replication.disks.disk_folder import DiskFolder
 from meshpacs.node.replication.disks.disk_format import StudyHead, write_study
 from meshpacs.node.replication.disks.disk_import import DiskChannel, DiskImport
 from tests.mesh.membership.sample_mesh import identity, mesh_of
-from tests.node.replication.test_replicator import COPYING, instances, kept
+from tests.node.replication.copy_counts import COPYING, instances, kept
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
 

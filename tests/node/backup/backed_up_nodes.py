@@ -1,0 +1,33 @@
+"""Backs up whole nodes, loses their homes and restores them."""
+
+import shutil
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from meshpacs.node.backup import folder as backup_folder
+from meshpacs.node.backup.backup import BackupDone, back_up
+from meshpacs.node.backup.restore import restore
+from tests.node.whole_nodes import LocalNode
+
+
+def quiet(_done: int, _total: int) -> None:
+    """Show no progress."""
+
+
+async def save(node: LocalNode, folder: Path, **options: bool) -> BackupDone:
+    return await trio.to_thread.run_sync(partial(back_up, node.home, folder, quiet, **options))
+
+
+def uid(number: int) -> str:
+    return f"1.2.826.0.1.{number}"
+
+
+async def lose_and_restore(node: LocalNode, folder: Path) -> None:
+    """The node's machine is lost; another one gets the backup."""
+    await node.stop()
+    paper = backup_folder.BackupFolder.open(folder, node.home).coding.key
+    shutil.rmtree(node.home.folder)
+    await trio.to_thread.run_sync(restore, folder, node.home, quiet, None, paper)
+    await node.start()
