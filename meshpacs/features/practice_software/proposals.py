@@ -220,9 +220,11 @@ async def _steps(
     of_others = await _about_predecessors(node, patient, study_uid)
     steps: list[Announcement] = []
     present = patient
+    # Staff dismiss the patient of a search, who has the issuer that the files only imply.
+    shown = replace(patient, issuer=patient.issuer or node.patients.own_issuer)
 
     def is_next(each: Announcement) -> bool:
-        if each.name in of_others or node.access_changes.is_removed(_dismissal(each, patient)):
+        if each.name in of_others or node.access_changes.is_removed(_dismissal(each, shown)):
             return False
         if not steps:
             return corrections <= each.corrections and _is_about(node, each, patient)
