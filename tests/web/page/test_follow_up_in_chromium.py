@@ -77,6 +77,21 @@ def test_a_priors_report_is_in_the_panel_until_it_is_closed_or_erased(clinics, o
     expect(reports).to_be_empty()
 
 
+def test_the_report_panel_stays_open_after_a_decision(clinics, open_page, tmp_path_factory):
+    patient = {"PatientName": "Probe^Ute", "PatientBirthDate": "19610101"}
+    for clinic, patient_id in ((clinics[1], "S-9"), (clinics[0], "N-9")):
+        folder = tmp_path_factory.mktemp("decided")
+        newest = Study(folder, patient_id, **patient)
+        newest.stack("CT", [1])
+        clinic.import_files(folder)
+    page = open_page(clinics[0], f"/images/{newest.uid}")
+    page.locator("#report-toggle").click()
+    page.get_by_text("possible prior").click()
+    with page.expect_event("load"):
+        page.get_by_role("button", name="Same patient").click()
+    expect(page.locator("#report-panel")).to_be_visible()
+
+
 def test_a_marker_in_the_images_own_annotations_is_shown(clinics, open_page, study):
     expect(open_page(clinics[0], study).get_by_text("R standing")).to_be_visible()
 
@@ -96,6 +111,24 @@ def test_a_patient_id_fills_in_the_form_and_never_mixes_two_people(clinics, open
     patient_id.blur()
     page.get_by_text("In the archive: Beispiel, Ida").wait_for()
     expect(born).to_have_value("")
+
+
+@pytest.mark.usefixtures("study")
+def test_a_mistyped_patient_id_leaves_nothing_behind_after_a_warning(clinics, open_page):
+    page = open_page(clinics[0], "/scheduled/new", role="staff", refusals=True)
+    patient_id = page.locator("[name=patient_id]")
+    born = page.locator("[name=birth_date]")
+    patient_id.fill("4711")
+    patient_id.blur()
+    expect(born).to_have_value("1955-05-05")
+    for name, value in {"family": "Anders", "modality": "CT", "description": "Head"}.items():
+        page.locator(f"input[name={name}]").fill(value)
+    with page.expect_navigation():
+        page.get_by_role("button", name="Save").click()
+    expect(born).to_have_value("1955-05-05")
+    patient_id.fill("4712")
+    expect(born).to_have_value("")
+    expect(page.get_by_label("Family name")).to_have_value("Anders")
 
 
 @pytest.mark.usefixtures("study")

@@ -5,16 +5,13 @@ const field = (name) => /** @type {HTMLInputElement | HTMLSelectElement} */ (doc
 const patientId = field("patient_id");
 const note = /** @type {HTMLElement & {dataset: {address: string}}} */ (document.getElementById("known-patient"));
 
-/**
- * The values that were filled in for the present ID, by field name.
- * @type {Map<string, string>}
- */
-const filled = new Map();
+/** The values that were filled in for the present ID, as a query string. As a field, it outlasts a warning. */
+const filled = field("filled");
 
 /** Remove the former ID's values, so that they are not saved for another patient. */
 function clear() {
-  for (const [name, value] of filled) if (field(name).value === value) field(name).value = "";
-  filled.clear();
+  for (const [name, value] of new URLSearchParams(filled.value)) if (field(name).value === value) field(name).value = "";
+  filled.value = "";
   note.textContent = "";
 }
 
@@ -30,7 +27,7 @@ function fill(fields) {
     const input = field(name);
     if (input.value) continue;
     input.value = value;
-    filled.set(name, value);
+    filled.value += `&${new URLSearchParams({ [name]: value })}`;
     // A user who types on replaces the value, and does not append to it.
     if (input === document.activeElement && input instanceof HTMLInputElement) input.select();
   }

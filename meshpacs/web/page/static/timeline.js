@@ -74,6 +74,11 @@ function change(card, work) {
   load(card.dataset.uid);
 }
 
+// A decision about a possible prior loads the page again. The hash keeps the report panel open.
+timeline.addEventListener("submit", ({ target: form }) => {
+  form.action = new URL(location.hash, form.action);
+});
+
 // Folding may change the height, which an observer must not do in its own frame.
 new ResizeObserver(() => requestAnimationFrame(() => fold(timeline))).observe(timeline);
 

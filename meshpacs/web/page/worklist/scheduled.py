@@ -269,12 +269,12 @@ class ScheduledViews(Views):
                 await self._node.patients.check_unused(entry.patient, entry.accession)
                 known = await differing_values(self._node.patients, entry.patient)
                 if known.patient_name or known.birth_date:
-                    return await self._form(request, typed, known=known, agrees="consent" in form)
+                    return await self._form(request, typed, known=known, sent=form)
             if "consent" in form:  # first, as sending the form again repeats it without harm
                 await self._node.consents.give(entry.patient_id)
             entry = await trio.to_thread.run_sync(save_entry, home, typed, old)
         except LocalFault as fault:
-            return await self._form(request, typed, fault, agrees="consent" in form)
+            return await self._form(request, typed, fault, sent=form)
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
 
     @post("/scheduled/new/patient", UserRole.STAFF)
@@ -308,8 +308,9 @@ class ScheduledViews(Views):
         error: LocalFault | None = None,
         *,
         known: KnownValues | None = None,
-        agrees: bool = False,
+        sent: Mapping[str, str] | None = None,
     ) -> Response:
+        sent = sent or {}
         family, _, given = entry.patient_name.partition("^")
         code = entry.modality.strip().upper()
         is_unusual = codes_of(code) == (code,) and unusual_modality(code)
@@ -327,7 +328,8 @@ class ScheduledViews(Views):
             known=known,
             status=400 if error or known else 200,
             asks_consent=self._node.consents.is_required,
-            agrees=agrees,
+            agrees="consent" in sent,
+            filled=sent.get("filled", ""),
             unusual=code if (error or known) and is_unusual else "",
             doubtful=known is not None or isinstance(error, InUse),
             iso_day=_iso_day,
