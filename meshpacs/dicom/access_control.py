@@ -89,12 +89,15 @@ class AccessControl(Mutable):
 
         `certificate_fits` tells whether the certificate of a caller over TLS fits an AE title.
         """
-        kind, detail = "other", ""
+        kind = "other"
+        detail = ""
         if request.application_context != pdu.APPLICATION_CONTEXT:
             reject = pdu.APPLICATION_CONTEXT_NOT_SUPPORTED
             mend = "That system does not use the DICOM application context (PS3.7 A.2.1)."
         elif request.called not in self.own_titles():
-            reject, kind, detail = pdu.CALLED_TITLE_NOT_RECOGNIZED, "called", request.called
+            reject = pdu.CALLED_TITLE_NOT_RECOGNIZED
+            kind = "called"
+            detail = request.called
             mend = f"Call {' or '.join(self.own_titles())} there, or set dicom.ae_titles here."
         elif not is_ae_title(request.calling):
             reject = pdu.CALLING_TITLE_NOT_RECOGNIZED

@@ -109,8 +109,8 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
     @property
     def credentials(self) -> list[str]:
         """The entry's credential, and one for each of its rights."""
-        rights = (*self.services, *(each for each in _RIGHTS if getattr(self, each)))
-        return [self.credential, *(f"{each} {self.credential}" for each in rights)]
+        rights = (*self.services, *(right for right in _RIGHTS if getattr(self, right)))
+        return [self.credential, *(f"{right} {self.credential}" for right in rights)]
 
     def without(self, is_removed: Callable[[str], bool]) -> "RemoteAe | None":
         """The entry without its removed rights; None if it was removed, or no service is left."""
@@ -121,7 +121,7 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
         services = tuple(filter(is_kept, self.services))
         if is_removed(self.credential) or (self.services and not services):
             return None
-        shared, may_reject = (getattr(self, each) and is_kept(each) for each in _RIGHTS)
+        shared, may_reject = (getattr(self, right) and is_kept(right) for right in _RIGHTS)
         return replace(self, services=services, shared=shared, may_reject=may_reject)
 
 
@@ -143,8 +143,8 @@ def read_ae_registry(file: Path) -> tuple[RemoteAe, ...]:
     try:
         entries = msgspec.convert(parse_toml(read_text(file), str(file)), _File).ae
     except msgspec.ValidationError as error:
-        raise LocalFault("{file}: {explained}.", "Correct or delete that entry.").format(
-            file=file, explained=_explained(str(error))
+        raise LocalFault("{file}: {mistake}.", "Correct or delete that entry.").format(
+            file=file, mistake=_explained(str(error))
         ) from error
     if len(entries) > MAX_ENTRIES:
         raise LocalFault("{file} has {n} entries.", "At most {limit} are read.").format(
@@ -214,7 +214,10 @@ def add_ae(
             title,
             name,
             port or before.port,
-            (*before.services, *(each for each in services if each not in before.services)),
+            (
+                *before.services,
+                *(service for service in services if service not in before.services),
+            ),
             tls=tls or before.tls,
             prefer=prefer or before.prefer,
             shared=shared or before.shared,
@@ -239,7 +242,9 @@ def remove_ae(file: Path, title: str, host: str | None = None) -> tuple[RemoteAe
     wanted = None if host is None else addresses.plain_host(host)
     with locked(file):
         entries = read_ae_registry(file)
-        removed = tuple(e for e in entries if e.title == title and wanted in (None, e.host))
+        removed = tuple(
+            entry for entry in entries if entry.title == title and wanted in (None, entry.host)
+        )
         if not removed:
             at_host = "" if host is None else phrase(" at {host}", host=host)
             raise LocalFault(
@@ -253,12 +258,12 @@ def remove_ae(file: Path, title: str, host: str | None = None) -> tuple[RemoteAe
 
 def withdraw_ae_rights(file: Path, is_removed: Callable[[str], bool]) -> bool:
     """Take AEs and their rights away again after a restore. False if there are none."""
-    if all(each.without(is_removed) == each for each in read_ae_registry(file)):
+    if all(entry.without(is_removed) == entry for entry in read_ae_registry(file)):
         return False
     with locked(file):
-        left = {each: each.without(is_removed) for each in read_ae_registry(file)}
+        left = {entry: entry.without(is_removed) for entry in read_ae_registry(file)}
         write_ae_registry(file, filter(None, left.values()))
-    for entry in (each for each in left if left[each] != each):
+    for entry in (entry for entry in left if left[entry] != entry):
         detail = f"AE {entry.title} at {entry.host}: rights withdrawn again after a restore"
         record_change(file.parent, detail)
     return True
@@ -267,7 +272,7 @@ def withdraw_ae_rights(file: Path, is_removed: Callable[[str], bool]) -> bool:
 def relabelled_images_note(file: Path) -> Iterator[str]:
     """Yield what staff must know after taking back a match, if any AE has `local_ids`."""
     with contextlib.suppress(LocalFault):  # `status` reports a file that cannot be read
-        if titles := sorted({each.title for each in read_ae_registry(file) if each.local_ids}):
+        if titles := sorted({entry.title for entry in read_ae_registry(file) if entry.local_ids}):
             yield phrase(
                 "Workstations keep any priors that they received under this clinic's Patient ID. "
                 "If the match was wrong, delete those at {titles}.",
@@ -415,8 +420,8 @@ class AeRegistry:
         At the start, new entries do not count: a restore may have brought them back.
         """
         with contextlib.suppress(LocalFault):  # the copy is damaged
-            before = {c for each in read_ae_registry(self._last_valid) for c in each.credentials}
-            after = {c for each in entries for c in each.credentials}
+            before = {c for entry in read_ae_registry(self._last_valid) for c in entry.credentials}
+            after = {c for entry in entries for c in entry.credentials}
             record_change(
                 self._file.parent, "", before, after if self._has_copied else after & before
             )
@@ -469,11 +474,13 @@ class AeRegistry:
 
     def entries_for(self, title: str, host: str) -> tuple[RemoteAe, ...]:
         """Entries that apply to a caller with this title and address."""
-        return tuple(e for e in self._entries if e.title == title and self._applies(e, host))
+        return tuple(
+            entry for entry in self._entries if entry.title == title and self._applies(entry, host)
+        )
 
     def allows(self, title: str, host: str) -> frozenset[str]:
         """Services that this caller may use; none if no entry applies to it."""
-        return frozenset(name for e in self.entries_for(title, host) for name in e.services)
+        return frozenset(name for entry in self.entries_for(title, host) for name in entry.services)
 
     def may_reject(self, title: str) -> bool:
         """Whether this AE title may reject any instance, from whichever listed host it calls."""
@@ -483,7 +490,8 @@ class AeRegistry:
     def has_local_ids(self, title: str, host: str) -> bool:
         """Whether an entry with `local_ids` applies to this caller. Each C-STORE asks."""
         return any(
-            e.local_ids and e.title == title and self._applies(e, host) for e in self._entries
+            entry.local_ids and entry.title == title and self._applies(entry, host)
+            for entry in self._entries
         )
 
     def prefers(self, title: str, host: str) -> str | None:
@@ -495,7 +503,7 @@ class AeRegistry:
         """Entries with this title and a port. The destination is unambiguous only if there is
         one.
         """
-        return tuple(e for e in self._entries if e.title == title and e.port)
+        return tuple(entry for entry in self._entries if entry.title == title and entry.port)
 
     def shared(self) -> tuple[str, ...]:
         """Sorted titles of the destinations that other members may have this node send to."""

@@ -85,7 +85,8 @@ class DicomConnection:
 
     def agree(self, agreement: Agreement) -> None:
         """Use the result of the negotiation from now on."""
-        self.agreement, self.messages = agreement, MessageReader(agreement.contexts)
+        self.agreement = agreement
+        self.messages = MessageReader(agreement.contexts)
 
     # ------------------------------------------------------------ the association's primitives
 

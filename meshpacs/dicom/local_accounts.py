@@ -12,7 +12,10 @@ from enum import Enum, auto
 
 import trio
 
-NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, TCP_LISTEN = 4, 20, 1, 10
+NETLINK_SOCK_DIAG = 4
+SOCK_DIAG_BY_FAMILY = 20
+NLM_F_REQUEST = 1
+TCP_LISTEN = 10
 
 _REQUEST = struct.Struct("=IHH8x BB2xi HH16s16s4xq")
 """`nlmsghdr`, and `inet_diag_req_v2` with its `inet_diag_sockid`."""
@@ -34,7 +37,8 @@ class Account(Enum):
 def account_of(accepted: trio.socket.SocketType) -> Account:
     """The account at the other end of an accepted connection. It does not block."""
     try:
-        here, there = accepted.getsockname(), accepted.getpeername()
+        here = accepted.getsockname()
+        there = accepted.getpeername()
     except OSError:
         return Account.OTHER
     if (found := _owner(accepted.family, there, here)) is not None:
@@ -50,8 +54,8 @@ def _owner(family: int, local: tuple[str, int], remote: tuple[str, int]) -> Acco
     try:
         request = _REQUEST.pack(
             *(_REQUEST.size, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, family, socket.IPPROTO_TCP, -1),
-            *(socket.htons(each[1]) for each in (local, remote)),
-            *(socket.inet_pton(family, each[0]) for each in (local, remote)),
+            *(socket.htons(address[1]) for address in (local, remote)),
+            *(socket.inet_pton(family, address[0]) for address in (local, remote)),
             -1,  # INET_DIAG_NOCOOKIE
         )
         with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as kernel:

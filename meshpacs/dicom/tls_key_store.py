@@ -120,7 +120,8 @@ def create_credentials(
     Raises:
         LocalFault: there is one and it is not renewed, or it cannot be renewed here.
     """
-    key, chain = home.tls_key, home.tls_chain
+    key = home.tls_key
+    chain = home.tls_chain
     if (key.exists() or chain.exists()) and not renew:
         raise LocalFault(
             "This node already has a key or certificate in {tls}.",
@@ -286,7 +287,8 @@ def read_credentials(home: Home) -> TlsCredentials | None:
         LocalFault: a file cannot be read or used; the error names it.
     """
     try:
-        key, chain = home.tls_key, home.tls_chain
+        key = home.tls_key
+        chain = home.tls_chain
         if not key.exists() and not chain.exists():
             return None
         read_secret(key)  # checks that nobody else can read it
@@ -295,10 +297,12 @@ def read_credentials(home: Home) -> TlsCredentials | None:
         trusted = read_trusted(home)
         server_context = _context(ssl.PROTOCOL_TLS_SERVER, chain, key)
         _trust(server_context, _anchors(trusted, authority))
-        page, web_chain = None, chain
+        page = None
+        web_chain = chain
         twin = _read_file(home.page_chain)[0] if home.page_chain.exists() else None
         if twin is not None and x509_certificates.is_twin(twin, own):
-            page, web_chain = _read_file(home.page_authority)[0], home.page_chain
+            page = _read_file(home.page_authority)[0]
+            web_chain = home.page_chain
         web_context = _context(ssl.PROTOCOL_TLS_SERVER, web_chain, key)
         web_context.verify_mode = ssl.CERT_NONE
     except OSError as error:  # also OpenSSL's errors
@@ -372,7 +376,9 @@ class CredentialsWatcher:
         """Its worker reads the files."""
         self._home = home
         patterns = "*.pem", "*.key", "*/*.pem"
-        self._watch = FileWatch(lambda: [f for each in patterns for f in home.dicom_tls.glob(each)])
+        self._watch = FileWatch(
+            lambda: [f for pattern in patterns for f in home.dicom_tls.glob(pattern)]
+        )
         self.current: TlsCredentials | None = None
         """The credentials; None if there is no key, or no usable one since the start."""
         self.worker = Worker("tls_keys", self.refresh, POLL_S, delay_s=POLL_S)

@@ -31,8 +31,9 @@ At most `DRAIN_BYTES` are read.
 
 _handshakes = trio.CapacityLimiter(MAX_TLS_HANDSHAKES)
 
-HANDSHAKE, ALERT = 0x16, 0x15
-"""First bytes of TLS records (RFC 8446 5.1)."""
+# First bytes of TLS records (RFC 8446 5.1)
+HANDSHAKE = 0x16
+ALERT = 0x15
 
 
 class TlsTransport(TcpTransport):

@@ -111,11 +111,14 @@ def make_page_authority(name: str, hosts: Sequence[str]) -> KeyAndCertificate:
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _subject(name, " (page authority)")
     # A kind of name that is not listed would be unlimited.
-    permitted, excluded = _subtrees(hosts), None
-    if not any(isinstance(each, x509.DNSName) for each in permitted):
+    permitted = _subtrees(hosts)
+    excluded = None
+    if not any(isinstance(name, x509.DNSName) for name in permitted):
         permitted.append(x509.DNSName("invalid"))
-    if not any(isinstance(each, x509.IPAddress) for each in permitted):
-        excluded = [x509.IPAddress(ipaddress.ip_network(each)) for each in ("0.0.0.0/0", "::/0")]
+    if not any(isinstance(name, x509.IPAddress) for name in permitted):
+        excluded = [
+            x509.IPAddress(ipaddress.ip_network(network)) for network in ("0.0.0.0/0", "::/0")
+        ]
     certificate = (
         _builder(subject, subject, key.public_key(), AUTHORITY_DAYS)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -129,9 +132,9 @@ def make_page_authority(name: str, hosts: Sequence[str]) -> KeyAndCertificate:
 def permits(authority: Certificate, hosts: Sequence[str]) -> bool:
     """Whether the name constraints of an authority list all these hosts."""
     return any(
-        {*_subtrees(hosts)} <= {*(each.value.permitted_subtrees or ())}
-        for each in authority.extensions
-        if isinstance(each.value, x509.NameConstraints)
+        {*_subtrees(hosts)} <= {*(extension.value.permitted_subtrees or ())}
+        for extension in authority.extensions
+        if isinstance(extension.value, x509.NameConstraints)
     )
 
 
@@ -155,8 +158,12 @@ def make_page_chain(
     # With a space: OpenSSL applies the constraints to a common name that looks like a host.
     chain = [_signed_again(own, _subject("meshpacs page"), authority)]
     if dicom is not None:
-        page, root = (x509.load_pem_x509_certificate(e.certificate) for e in (authority, dicom))
-        if x509.BasicConstraints(ca=True, path_length=1) in (e.value for e in root.extensions):
+        page, root = (
+            x509.load_pem_x509_certificate(pair.certificate) for pair in (authority, dicom)
+        )
+        if x509.BasicConstraints(ca=True, path_length=1) in (
+            extension.value for extension in root.extensions
+        ):
             chain.append(_signed_again(page, page.subject, dicom))
     return as_pem(chain)
 
@@ -170,10 +177,14 @@ def _signed_again(old: Certificate, subject: x509.Name, signer: KeyAndCertificat
     key = serialization.load_pem_private_key(signer.key, None)
     assert isinstance(key, _Key), "checked by `can_sign`"
     issuer = x509.load_pem_x509_certificate(signer.certificate).subject
+    extensions = [
+        extension
+        for extension in old.extensions
+        if not isinstance(extension.value, x509.AuthorityKeyIdentifier)
+    ]
     builder = x509.CertificateBuilder(
         issuer, subject, old.public_key(), old.serial_number,
-        old.not_valid_before_utc, old.not_valid_after_utc,
-        [e for e in old.extensions if not isinstance(e.value, x509.AuthorityKeyIdentifier)],
+        old.not_valid_before_utc, old.not_valid_after_utc, extensions,
     )  # fmt: skip
     identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key())
     return builder.add_extension(identifier, critical=False).sign(key, hashes.SHA256())

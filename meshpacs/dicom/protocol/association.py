@@ -38,7 +38,7 @@ class State(IntEnum):
     ESTABLISHED = 6
     AWAITING_RELEASE_REPLY = 7
     AWAITING_LOCAL_RELEASE = 8
-    COLLISION_REQUESTOR_LOCAL = 9  # both sides have requested the release, until 12
+    COLLISION_REQUESTOR_LOCAL = 9  # in states 9 to 12, both sides have requested the release
     COLLISION_ACCEPTOR_REPLY = 10
     COLLISION_REQUESTOR_REPLY = 11
     COLLISION_ACCEPTOR_LOCAL = 12

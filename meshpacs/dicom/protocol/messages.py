@@ -29,7 +29,11 @@ MAX_TEXT = 64
 
 Value = int | str | tuple[int, ...]
 
-US, UI, AE, LO, AT = "US", "UI", "AE", "LO", "AT"
+US = "US"
+UI = "UI"
+AE = "AE"
+LO = "LO"
+AT = "AT"
 
 ELEMENTS: Mapping[str, tuple[int, str]] = {
     "sop_class": (0x0002, UI),
@@ -55,7 +59,8 @@ ELEMENTS: Mapping[str, tuple[int, str]] = {
 }
 """Element number in group 0000, and VR, of each field of the classes (PS3.7 table E.1-1)."""
 
-COMMAND_FIELD, DATA_SET_TYPE = 0x0100, 0x0800
+COMMAND_FIELD = 0x0100
+DATA_SET_TYPE = 0x0800
 
 
 # ---------------------------------------------------------------- the messages
@@ -459,7 +464,8 @@ class MessageReader:
         self._context = fragment.context
         if self._expects_data:
             if fragment.last:
-                self._context, self._expects_data = 0, False
+                self._context = 0
+                self._expects_data = False
             return DataSetFragment(fragment.data, fragment.last)
         if len(self._command) + len(fragment.data) > MAX_COMMAND_BYTES:
             raise MalformedMessage(f"A command set has more than {MAX_COMMAND_BYTES} bytes.")

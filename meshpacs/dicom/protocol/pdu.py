@@ -270,7 +270,8 @@ def _pdu(kind: PduType, body: bytes) -> bytes:
 
 
 def _associate(kind: PduType, pdu: AssociateRequest | AssociateAccept, contexts: bytes) -> bytes:
-    called, calling = _title(pdu.called), _title(pdu.calling)
+    called = _title(pdu.called)
+    calling = _title(pdu.calling)
     fixed = struct.pack(">HH16s16s32x", pdu.version, 0, called, calling)
     name = _uid_item(ItemType.APPLICATION_CONTEXT, pdu.application_context)
     return _pdu(kind, fixed + name + contexts + _user_information(pdu.user))

@@ -107,12 +107,15 @@ class PduReader:
                 body, data = self._take(data, self._pdu_left)
                 if body is None:
                     return
-                kind, self._type, self._pdu_left = self._type, None, 0
+                kind = self._type
+                self._type = None
+                self._pdu_left = 0
                 yield _pdu(kind, body)
             elif self._pdv_left:
                 if not data:
                     return
-                fragment, data = data[: self._pdv_left], data[self._pdv_left :]
+                fragment = data[: self._pdv_left]
+                data = data[self._pdv_left :]
                 self._pdu_left -= len(fragment)
                 self._pdv_left -= len(fragment)
                 yield self._fragment(fragment)
@@ -136,7 +139,8 @@ class PduReader:
         self._held += data[:missing]
         if len(self._held) < size:
             return None, data[:0]
-        complete, self._held = memoryview(self._held), bytearray()
+        complete = memoryview(self._held)
+        self._held = bytearray()
         return complete, data[missing:]
 
     def _begin_pdu(self, header: memoryview) -> None:
@@ -165,7 +169,8 @@ class PduReader:
                 raise PduTooLarge(f"A PDU of type {number:02X}H has {length} bytes.")
             if LENGTH_LIMITS[kind] == SMALL_BYTES and length != SMALL_BYTES:
                 raise MalformedPdu(f"A PDU of type {number:02X}H has {length} bytes, not 4.")
-        self._type, self._pdu_left = kind, length
+        self._type = kind
+        self._pdu_left = length
 
     def _begin_pdv(self, header: memoryview) -> None:
         length, self._context, self._control = struct.unpack(">LBB", header)
@@ -185,7 +190,7 @@ def _pdu(kind: PduType, body: memoryview) -> Pdu:
     match kind:
         case PduType.ASSOCIATE_RQ:
             request = AssociateRequest(*_associate(body, ItemType.CONTEXT_RQ, _proposed_context))
-            if not 0 < len(request.contexts) == len({each.id for each in request.contexts}):
+            if not 0 < len(request.contexts) == len({context.id for context in request.contexts}):
                 what = "An A-ASSOCIATE-RQ has no presentation contexts, or two with one ID."
                 raise MalformedPdu(what)
             return request
@@ -278,7 +283,8 @@ def _context_id(item: memoryview) -> int:
 
 def _user_information(body: memoryview) -> UserInformation:
     max_length: int | None = None
-    implementation, version = "", ""
+    implementation = ""
+    version = ""
     window: tuple[int, int] | None = None
     roles: list[RoleSelection] = []
     extended: list[ExtendedNegotiation] = []

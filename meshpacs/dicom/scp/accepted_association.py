@@ -84,7 +84,8 @@ class SentRequests(Mutable):
     def next_id(self) -> int:
         """The message ID of the next request, whose response is awaited from now on."""
         self.message_id = self.message_id % 65_535 + 1
-        self.response, self.responded = None, trio.Event()
+        self.response = None
+        self.responded = trio.Event()
         return self.message_id
 
     def take(self, response: Response) -> None:
@@ -175,7 +176,8 @@ class AcceptedAssociation(Mutable):
             MalformedMessage: the association is to be aborted.
         """
         if self._unread is not None:
-            begun, self._unread = self._unread, None
+            begun = self._unread
+            self._unread = None
             return begun
         while True:
             received = await self.connection.receive()
@@ -245,7 +247,8 @@ class ReceivedQuery(Frozen):
         """Decode the identifier; `known` gives the VRs. Raises `MalformedIdentifier`."""
         if self._identifier is None:
             raise encoding.MalformedIdentifier("The identifier is too large.")
-        explicit, codec = self.context.explicit, self.association.default_codec
+        explicit = self.context.explicit
+        codec = self.association.default_codec
         return encoding.read_data_set(
             self._identifier, explicit=explicit, default=codec, known=known
         )

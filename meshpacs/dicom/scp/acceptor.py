@@ -164,7 +164,8 @@ def _offers(
         if service is Service.STORE:
             # Any transfer syntax, because data sets are stored as they are sent. As SCU this node
             # sends them in a C-GET.
-            get, store = Service.GET in allowed, Service.STORE in allowed
+            get = Service.GET in allowed
+            store = Service.STORE in allowed
             return Capability(None, scu=get, scp=store, sends=sent_best, assumes_scp=receives)
         if service not in allowed:
             return None
@@ -185,7 +186,8 @@ class _Dispatcher:
         self._nursery: trio.Nursery
 
     async def run(self) -> None:
-        association, connection = self._association, self._association.connection
+        association = self._association
+        connection = self._association.connection
         began_s = trio.current_time()
         how = ""
         try:
@@ -230,7 +232,8 @@ class _Dispatcher:
 
     async def _serve(self, begun: messages.ReceivedCommand) -> None:
         """Serve one message, or start the operation that it requests."""
-        association, scp = self._association, self._scp
+        association = self._association
+        scp = self._scp
         context = association.context(begun.context)
         is_mpps = context.abstract_syntax == PERFORMED_PROCEDURE_STEP
         match begun.command, association.service_on(context):
@@ -273,7 +276,8 @@ class _Dispatcher:
                 reports = association.event_reports
                 if not 0 < response.responded_id <= reports.message_id:
                     raise _unrequested()
-                if response.responded_id == reports.message_id:  # else it is late
+                # A late response to an earlier report is ignored.
+                if response.responded_id == reports.message_id:
                     reports.take(response)
             case messages.StoreResponse() as response, _:
                 sent = association.sub_operations

@@ -34,23 +34,28 @@ WRITE_BYTES = 64 * 1024
 """Responses are sent in writes of about this size. One write for each takes longer than the search
 itself."""
 
-ONLINE, NEARLINE = "ONLINE", "NEARLINE"
-"""Values of Instance Availability (PS3.3 C.4.23.1.1).
+ONLINE = "ONLINE"
+"""The Instance Availability (PS3.3 C.4.23.1.1) of what is in this archive."""
 
-ONLINE means in this archive; NEARLINE means that at least a part is only at another member.
-"""
+NEARLINE = "NEARLINE"
+"""The Instance Availability if at least a part is only at another member."""
 
 
 async def serve_find(received: accepted_association.ReceivedQuery, request: FindRequest) -> None:
     """Answer a C-FIND."""
-    association, context, operation = received.association, received.context, received.operation
+    association = received.association
+    context = received.context
+    operation = received.operation
     final = FindResponse(responded_id=request.message_id, sop_class=context.abstract_syntax)
     levels = QUERY_RETRIEVE[context.abstract_syntax].levels
     rules = association.connection.agreement.rules.get(context.abstract_syntax, Rules())
-    unsent, status, comment = b"", statuses.SUCCESS, ""
+    unsent = b""
+    status = statuses.SUCCESS
+    comment = ""
     try:
         asked = read_find_identifier(received.identifier(), levels, rules)
-        query, selects = asked.query, None
+        query = asked.query
+        selects = None
         if context.abstract_syntax in association.connection.agreement.fuzzy:
             query, selects = fuzzy_query(query)
         query, selects = await association.node_service.local_patients.without_strangers(
@@ -76,7 +81,8 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
 
         await _search(association, query, operation, send)
         if operation.cancelled:
-            status, comment = statuses.CANCELLED, ""
+            status = statuses.CANCELLED
+            comment = ""
         final = replace(final, status=status, comment=comment)
     except MeshError as fault:
         final = find_failure(final, fault, association.calling_title)
@@ -200,7 +206,8 @@ async def _send_matches(
 
     The last responses are not sent but returned, for the caller to send.
     """
-    association, context = received.association, received.context
+    association = received.association
+    context = received.context
     connection = association.connection
     status = statuses.PENDING_IGNORED_KEYS if asked.unsupported else statuses.PENDING
     pending = replace(response, has_data=True, status=status)
@@ -212,7 +219,8 @@ async def _send_matches(
         if received.operation.cancelled:
             return b""
         node = association.node_service.node
-        local, whole = node in match.holders, node not in match.partial
+        local = node in match.holders
+        whole = node not in match.partial
         row = write_match(
             asked,
             with_issuer(match, result, node),
@@ -248,7 +256,9 @@ def with_issuer(match: Match, result: QueryResult, own: NodeId) -> Record:
 def own_archive_failed(result: QueryResult, own: NodeId) -> bool:
     """Whether this node could not search its own archive, or not in time."""
     members = () if result.report is None else result.report.asked
-    return any(each.node == own and each.status in (Status.FAILED, Status.HUNG) for each in members)
+    return any(
+        member.node == own and member.status in (Status.FAILED, Status.HUNG) for member in members
+    )
 
 
 def withheld_comment(limits: ReaderLimits | None) -> str:
@@ -272,7 +282,7 @@ def _final_status(
     if result.covered or (result.report is None and not (result.truncated or result.unindexed)):
         members = () if result.report is None else result.report.members
         return statuses.SUCCESS, "LOST STUDIES MAY MATCH" if any(
-            each.lost for each in members
+            member.lost for member in members
         ) else ""
     status = statuses.INCOMPLETE if association.incomplete_fails else statuses.SUCCESS
     if result.truncated:
@@ -280,7 +290,7 @@ def _final_status(
     members = () if result.report is None else result.report.asked
     if own_archive_failed(result, association.node_service.node):
         return statuses.INCOMPLETE, "THIS NODE CANNOT SEARCH ITS OWN ARCHIVE"
-    answered = sum(not each.is_missing for each in members)
+    answered = sum(not member.is_missing for member in members)
     if answered == len(members):
         if result.report and (comment := withheld_comment(result.report.limits)):
             return status, comment

@@ -120,7 +120,8 @@ class _Retrieval(Generic[R]):
 
     async def run(self) -> None:
         """Perform the retrieval and send all responses."""
-        association, tally = self._association, self._tally
+        association = self._association
+        tally = self._tally
         final = self._response
         async with trio.open_nursery() as nursery:
             performed = trio.Event()
@@ -210,7 +211,8 @@ class _Retrieval(Generic[R]):
         """The selected studies; none after a C-CANCEL."""
         with self._operation.cancellable():
             found = await find_studies(self._association, selected, with_priors=with_priors)
-            self._tally.doubt, self._tally.incomplete = found.doubt, found.incomplete
+            self._tally.doubt = found.doubt
+            self._tally.incomplete = found.incomplete
             return found
         return FoundStudies(())
 
@@ -277,7 +279,8 @@ class _Caller(Mutable):
 
     async def continue_in(self, thread: CStoreThread) -> None:
         association = self._association
-        pause, association.reading_pause = association.reading_pause, None
+        pause = association.reading_pause
+        association.reading_pause = None
         if pause is None or self._last is None:
             return
         try:
@@ -297,7 +300,8 @@ class _Caller(Mutable):
             prefer=association.ae_registry.prefers(association.calling_title, association.host),
         )
         sub_operations = association.sub_operations
-        sent, self._unanswered = self._unanswered, None
+        sent = self._unanswered
+        self._unanswered = None
         if sent is None:
             request = messages.StoreRequest(
                 has_data=True,
@@ -325,7 +329,8 @@ class _Move(_Retrieval[messages.MoveRequest]):
     """Sends to an entry of the AE registry, or to a destination that another member shares."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
-        node_service, title = self._association.node_service, self._request.destination
+        node_service = self._association.node_service
+        title = self._request.destination
         known = self._association.ae_registry.destination(title)
         members = () if known else node_service.delivery.sharers(title)
         if len(known) == 1:
@@ -348,7 +353,8 @@ class _Move(_Retrieval[messages.MoveRequest]):
             raise RetrievalFailed(statuses.MOVE_DESTINATION_UNKNOWN, comment)
 
     async def _send_to(self, known: RemoteAe, selected: RetrieveIdentifier) -> None:
-        association, request = self._association, self._request
+        association = self._association
+        request = self._request
         try:
             endpoint = endpoint_of(known, association.called_title, association.credentials())
         except LocalFault as fault:
@@ -362,7 +368,8 @@ class _Move(_Retrieval[messages.MoveRequest]):
 
     async def _send_through(self, member: NodeId, selected: RetrieveIdentifier) -> None:
         """Order the delivery from a member (PROTOCOL 12.2)."""
-        title, request = self._association.calling_title, self._request
+        title = self._association.calling_title
+        request = self._request
         found = await self._studies(selected, with_priors=self._association.has_local_ids)
         order = DeliveryOrder(
             request.destination,
@@ -384,11 +391,9 @@ class _Move(_Retrieval[messages.MoveRequest]):
         await self._deliver(member, order)
 
     async def _deliver(self, member: NodeId, order: DeliveryOrder) -> None:
-        node_service, operation, tally = (
-            self._association.node_service,
-            self._operation,
-            self._tally,
-        )
+        node_service = self._association.node_service
+        operation = self._operation
+        tally = self._tally
         name = ascii_name(node_service.names().get(member, "")) or member.hex()[:8]
         try:
             result = await node_service.delivery.deliver(

@@ -71,7 +71,8 @@ class StoreService:
                 assert self._incoming is not None, "a data set follows its command"
                 self._incoming.write_in_thread(found)
                 if found.last:
-                    stored, self._incoming = self._incoming, None
+                    stored = self._incoming
+                    self._incoming = None
                     thread.send(stored.context.id, stored.response())
                 continue
             context = association.context(found.context)
@@ -100,8 +101,10 @@ class _IncomingInstance:
         self.context = context
         self._association = association
         self._request = request
-        self._status, self._comment, self._reason = SUCCESS, "", ""
-        """The status and comment of the response, and the reason that is logged for a refusal."""
+        self._status = SUCCESS
+        self._comment = ""
+        self._reason = ""
+        """The reason that is logged for a refusal; the response has the status and comment."""
         self._receiver: InstanceReceiver | None = None
         """The receiver of the data set; None once the instance was stored or refused.
 
@@ -148,7 +151,8 @@ class _IncomingInstance:
 
     def _stored(self, kept: InstanceStored) -> None:
         self._receiver = None
-        self._association.counts[kept.outcome] += kept.outcome != "stored"
+        if kept.outcome != "stored":
+            self._association.counts[kept.outcome] += 1
         if kept.study_uid != self._association.new_study and kept.outcome == "stored":
             self._association.new_study = kept.study_uid
             if not self._request.originator:  # a C-MOVE sends from an archive
@@ -157,7 +161,8 @@ class _IncomingInstance:
     def _refused(self, fault: InstanceNotStored) -> None:
         self._receiver = None
         self._status = STORE_STATUSES[fault.why]
-        self._comment, self._reason = refusal_comment(fault), fault.what
+        self._comment = refusal_comment(fault)
+        self._reason = fault.what
         if (hook := self._association.node_service.store_hook) is not None:
             hook.note_refused(self._request.sop_uid, fault)
 
@@ -168,7 +173,8 @@ class _IncomingInstance:
 
     def response(self) -> StoreResponse:
         """Build the response, count it, and log it if it is a refusal."""
-        request, association = self._request, self._association
+        request = self._request
+        association = self._association
         if self._status == SUCCESS:
             association.counts["stored"] += 1
         else:

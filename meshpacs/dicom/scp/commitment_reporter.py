@@ -112,7 +112,7 @@ class CommitmentReporter(Component):
     async def _resume(self) -> None:
         """Resume the transactions of the last start."""
         stored = await self._node_service.commitments.open_requests()
-        if transactions := [each for each in stored if each.number not in self._open]:
+        if transactions := [request for request in stored if request.number not in self._open]:
             for transaction in transactions:
                 self.begin(transaction, None)
             log.info("commitments_resumed", transactions=len(transactions))
@@ -159,7 +159,8 @@ class CommitmentReporter(Component):
 
     async def _until_copied(self, current: _OpenTransaction) -> None:
         """Wait until enough clinics hold the instances, or it has taken too long."""
-        commitments, copies = self._node_service.commitments, self._commit_copies()
+        commitments = self._node_service.commitments
+        copies = self._commit_copies()
         current.uncopied = frozenset()
         if copies <= 1 or current.transaction.duplicate:
             return
@@ -184,8 +185,10 @@ class CommitmentReporter(Component):
         Raises:
             MeshError: the database cannot be read or written.
         """
-        commitments, transaction = self._node_service.commitments, current.transaction
-        send_report, current.send_report = current.send_report, None
+        commitments = self._node_service.commitments
+        transaction = current.transaction
+        send_report = current.send_report
+        current.send_report = None
         if send_report is not None:
             report = await self._check(current)
             if report is None:
@@ -198,7 +201,8 @@ class CommitmentReporter(Component):
                 await self._reported(current, report, "same association")
                 return True
         entry = self._entry(transaction)
-        current.attempted, current.last_entry = True, entry
+        current.attempted = True
+        current.last_entry = entry
         if entry is None:
             what, mend = self._unknown_requestor(transaction)
             if commitments.until_given_up_s(transaction) > 0:
@@ -213,7 +217,8 @@ class CommitmentReporter(Component):
                         return True
                     await deliver_report(entry, transaction.called, report, self._credentials())
             except (Unavailable, PeerFault) as fault:
-                what, mend = fault.what, fault.mend
+                what = fault.what
+                mend = fault.mend
             else:
                 await self._reported(current, report, "new association")
                 return True
@@ -304,7 +309,8 @@ class CommitmentReporter(Component):
 
     def _unknown_requestor(self, transaction: CommitmentTransaction) -> tuple[str, str]:
         """The problem and its remedy, for `meshpacs status`. Logged once for each title."""
-        title, host = transaction.title, transaction.host
+        title = transaction.title
+        host = transaction.host
         what = f"The AE registry has no port to which reports for {title} can be sent."
         address = f"[{host}]:PORT" if ":" in host else f"{host}:PORT"
         mend = f"meshpacs dicom ae add {quoting.quote(title)} {address}"

@@ -79,7 +79,9 @@ async def serve_worklist_find(
     worklist: "Worklist", received: ReceivedQuery, request: FindRequest
 ) -> None:
     """Answer a C-FIND."""
-    association, context, operation = received.association, received.context, received.operation
+    association = received.association
+    context = received.context
+    operation = received.operation
     connection = association.connection
     final = FindResponse(responded_id=request.message_id, sop_class=request.sop_class)
     try:
@@ -252,7 +254,8 @@ class Worklist(Mutable):
             return Listing()  # removed since the folder was listed
         except (OSError, MalformedIdentifier, LocalFault) as error:
             fault = unreadable_source(error) if isinstance(error, OSError) else error
-            steps, faults = (), (fault.what,)
+            steps = ()
+            faults = (fault.what,)
         if faults:
             # The file's name may be a patient's, so it is not logged.
             mend = "`meshpacs dicom worklist` says which file it is."

@@ -31,11 +31,24 @@ from meshpacs.node.worklist.mpps_status import Order, PerformedStep, State
 from meshpacs.node.worklist.performed_steps import NoSuchStep, StepExists, TooManySteps
 from meshpacs.query.delivery import is_uid
 
-ACCESSION, MODALITY, BIRTH_DATE, SEX = 0x0008_0050, 0x0008_0060, 0x0010_0030, 0x0010_0040
-CODE_VALUE, CODE_SCHEME, CODE_MEANING = 0x0008_0100, 0x0008_0102, 0x0008_0104
-STEP_ID, START_DATE, START_TIME, END_TIME = 0x0040_0009, 0x0040_0244, 0x0040_0245, 0x0040_0251
-STATUS, DESCRIPTION, ORDERS, REASONS = 0x0040_0252, 0x0040_0254, 0x0040_0270, 0x0040_0281
-SERIES, IMAGES, OTHER_INSTANCES = 0x0040_0340, 0x0008_1140, 0x0040_0220
+ACCESSION = 0x0008_0050
+MODALITY = 0x0008_0060
+BIRTH_DATE = 0x0010_0030
+SEX = 0x0010_0040
+CODE_VALUE = 0x0008_0100
+CODE_SCHEME = 0x0008_0102
+CODE_MEANING = 0x0008_0104
+STEP_ID = 0x0040_0009
+START_DATE = 0x0040_0244
+START_TIME = 0x0040_0245
+END_TIME = 0x0040_0251
+STATUS = 0x0040_0252
+DESCRIPTION = 0x0040_0254
+ORDERS = 0x0040_0270
+REASONS = 0x0040_0281
+SERIES = 0x0040_0340
+IMAGES = 0x0008_1140
+OTHER_INSTANCES = 0x0040_0220
 
 VRS = {STATUS: "CS"} | dict.fromkeys((ORDERS, REASONS, SERIES, IMAGES, OTHER_INSTANCES), "SQ")
 """The VRs of the MPPS attributes that the index does not have."""
@@ -60,14 +73,16 @@ class _Refusal(PeerFault):
 
     def __init__(self, status: int, what: str, error_id: int | None = None) -> None:
         super().__init__(what)
-        self.status, self.error_id = status, error_id
+        self.status = status
+        self.error_id = error_id
 
 
 async def serve_mpps(
     association: AcceptedAssociation, context: Context, request: CreateRequest | SetRequest
 ) -> None:
     """Answer an N-CREATE or an N-SET."""
-    title, steps = association.calling_title, association.node_service.performed_steps
+    title = association.calling_title
+    steps = association.node_service.performed_steps
     response: CreateResponse | SetResponse
     if isinstance(request, CreateRequest):
         # PS3.4 lets the SCU choose the UID. PS3.7 10.1.5 has the SCP do so if it does not.
@@ -146,7 +161,8 @@ def _created(record: Record, uid: str, title: str) -> PerformedStep:
         Order(_uid(item, STUDY_UID), _text(item, ACCESSION), _text(item, STEP_ID))
         for item in _items(record, ORDERS)
     ]
-    born, now = _text(record, BIRTH_DATE), datetime.now(UTC).astimezone()
+    born = _text(record, BIRTH_DATE)
+    now = datetime.now(UTC).astimezone()
     born = born.replace(".", "") if parse_da(born) else ""
     return PerformedStep(
         uid,
@@ -168,7 +184,7 @@ def _changed(record: Record, title: str, step: PerformedStep) -> PerformedStep:
     if step.state.final:
         what = "Performed Procedure Step Object may no longer be updated"
         raise _Refusal(statuses.PROCESSING_FAILURE, what, NO_LONGER_UPDATED)
-    numbers = (each.number for each in step.spellings)
+    numbers = (patient.number for patient in step.spellings)
     if step.patient.number and _text(record, PATIENT_ID) not in ("", *numbers):
         raise _invalid(PATIENT_ID, "cannot be changed")
     state = _text(record, STATUS).upper() or step.state
@@ -197,7 +213,8 @@ def _text(record: Record, tag: int) -> str:
 
 
 def _moment(record: Record, tag: int) -> str:
-    text, vr = _text(record, tag), vr_of(tag)
+    text = _text(record, tag)
+    vr = vr_of(tag)
     if text and PARSERS[vr](text) is None:
         raise _invalid(tag, f"is not a valid {vr}")
     return text.replace(".", "") if vr == "DA" else text.replace(":", "")[:6]

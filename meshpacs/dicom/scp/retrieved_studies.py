@@ -171,16 +171,17 @@ async def _studies_of_patient(
     """All studies of one patient. The identifier cannot say which of two people is meant."""
     issuer = asked_issuer or association.issuer
     answer = await _find_patient(association, PatientId(patient_id, issuer))
-    found = [each for each in answer.matches if issuer in ("", _issuer(each.record))]
+    found = [match for match in answer.matches if issuer in ("", _issuer(match.record))]
     outside = [] if asked_issuer else await _of_outside_issuers(association, patient_id)
     found = found or outside
     for survivor in _survivors(association, patient_id, asked_issuer)[-1:] if not found else ():
         answer = await _find_patient(association, survivor)
-        found = [each for each in answer.matches if patient_id_in(each.record) == survivor]
+        found = [match for match in answer.matches if patient_id_in(match.record) == survivor]
     patients = _one_person(association, found, outside)
     if with_priors and (priors := await _relabelled_priors(association, patient_id, asked_issuer)):
         patients = _selected(association, priors.matches) | patients
-        found, answer = [*found, *priors.matches], priors
+        found = [*found, *priors.matches]
+        answer = priors
     doubt = ""
     if issuer == association.issuer and await _omits_own_images(
         association, patient_id, patients, outside
@@ -204,10 +205,12 @@ async def _relabelled_priors(
         sought = await association.node_service.local_labels.prior_ids(patient_id, matched)
     if sought is None:
         return None
-    key = PATIENT_ID, tuple(sorted({each.number for each in sought.ids}))
+    key = PATIENT_ID, tuple(sorted({prior_id.number for prior_id in sought.ids}))
     answer = await _find_matches(association, key, named=sought.named, local_only=False)
     priors = [
-        e for e in answer.matches if await _is_prior(association, e, patient_id, issuer, matched)
+        match
+        for match in answer.matches
+        if await _is_prior(association, match, patient_id, issuer, matched)
     ]
     return replace(answer, matches=priors)
 
@@ -229,7 +232,9 @@ def _incomplete(association: AcceptedAssociation, answer: _Answer, found: Sequen
     report = answer.result.report
     if (comment := incomplete_comment(report)) or report is None or report.limits is None:
         return comment
-    granted = association.node_service.patients.granted([patient_in(e.record) for e in found])
+    granted = association.node_service.patients.granted(
+        [patient_in(match.record) for match in found]
+    )
     return withheld_comment(replace(report.limits, is_named=True) if granted else report.limits)
 
 
@@ -238,7 +243,7 @@ async def _of_outside_issuers(association: AcceptedAssociation, patient_id: str)
     if not has_default_issuer(association):
         return []
     local = await _find_patient(association, PatientId(patient_id, ""))
-    return [each for each in local.matches if has_outside_issuer(association, each.record)]
+    return [match for match in local.matches if has_outside_issuer(association, match.record)]
 
 
 def _one_person(
@@ -249,30 +254,33 @@ def _one_person(
     Raises:
         RetrievalFailed: the found studies may be of several people.
     """
-    if len({_issuer(each.record) for each in found}) > 1:
+    if len({_issuer(match.record) for match in found}) > 1:
         comment = "PatientID has several issuers: add Issuer of Patient ID."
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, comment, (PATIENT_ID,))
     person_of = association.node_service.patients.person
     people = [*map(person_of, found)]
     if not are_one_person(people):
         raise RetrievalFailed(statuses.UNABLE_TO_PROCESS, _several_patients(people), (PATIENT_ID,))
-    people += [person_of(each) for each in outside if any(one.has(each) for one in people)]
-    return _selected(association, [each.study for each in people])
+    people += [person_of(match) for match in outside if any(one.has(match) for one in people)]
+    return _selected(association, [person.study for person in people])
 
 
 def _selected(
     association: AcceptedAssociation, studies: Sequence[Match]
 ) -> dict[str, SelectedPatient]:
     decisions = association.node_service.patients.links.decision
-    return {study_uid_of(e): SelectedPatient({patient_of(e.record)}, decisions) for e in studies}
+    return {
+        study_uid_of(study): SelectedPatient({patient_of(study.record)}, decisions)
+        for study in studies
+    }
 
 
 def _several_patients(people: Sequence[Person]) -> str:
     """The Error Comment for a Patient ID of several people. It has room for two given names."""
-    for one, other in combinations(dict.fromkeys(each.patient for each in people), 2):
+    for one, other in combinations(dict.fromkeys(person.patient for person in people), 2):
         if compare(one, other, Ids.ONE_ISSUER) is Reason.GIVEN_NAME:
             first, second = (
-                ascii_name(_given_name(each.patient_name))[:12] for each in (one, other)
+                ascii_name(_given_name(patient.patient_name))[:12] for patient in (one, other)
             )
             if first and second and first != second:
                 return f"{first} or {second}? Confirm the prior on the web page."
@@ -289,7 +297,8 @@ async def _find_patient(association: AcceptedAssociation, patient_id: PatientId)
     The query names the issuer, because each owner of a study may give it another. But no holder
     knows the clinic's name that `with_issuer` puts in place of a missing issuer.
     """
-    node_service, issuer = association.node_service, patient_id.issuer
+    node_service = association.node_service
+    issuer = patient_id.issuer
     issuers = {association.issuer, *node_service.patients.issuers().values()}
     keys: list[tuple[int, Value]] = [(PATIENT_ID, (patient_id.number,))]
     if issuer and (issuer in issuers or issuer not in node_service.names().values()):
@@ -310,8 +319,8 @@ async def _omits_own_images(
     with as_status(association.calling_title):
         copies = await association.node_service.retrievals.extended_copies(patient_id)
     return any(
-        not patients or any(each.has(patient_of(record), ()) for each in patients.values())
-        for record in (*copies, *(each.record for each in outside))
+        not patients or any(patient.has(patient_of(record), ()) for patient in patients.values())
+        for record in (*copies, *(match.record for match in outside))
         if stripped_text(record, STUDY_INSTANCE_UID) not in patients
     )
 
@@ -342,18 +351,20 @@ async def limit_to_patient(
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
         found += answer.matches
         incomplete = incomplete_comment(answer.result.report) or incomplete
-    known = {each for patient in patients.values() for each in patient.known_as}
+    known = {alias for patient in patients.values() for alias in patient.known_as}
     for uid, patient in patients.items():
-        series_of_study = (each for each in found if study_uid_of(each) == uid)
+        series_of_study = (match for match in found if study_uid_of(match) == uid)
         in_study = {
-            e for match in series_of_study for e in match.patients or [patient_of(match.record)]
+            person
+            for match in series_of_study
+            for person in match.patients or [patient_of(match.record)]
         }
         if is_mixed((*in_study, *patient.known_as), patient.decisions):
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OF_OTHERS)
         # Only names that are in these studies leave this clinic, not all linked ones.
-        known |= {each for each in in_study if not is_unidentified(each)}
+        known |= {person for person in in_study if not is_unidentified(person)}
     if incomplete:
-        series = {stripped_text(each.record, SERIES_INSTANCE_UID) for each in found}
+        series = {stripped_text(match.record, SERIES_INSTANCE_UID) for match in found}
         order = replace(order, series=tuple(sorted(series)))
     return replace(order, patients=to_values(known)), incomplete
 
@@ -363,7 +374,9 @@ async def has_mixed_study(association: AcceptedAssociation, studies: tuple[str, 
     for at in range(0, len(studies), STUDIES_IN_QUERY):
         key = STUDY_INSTANCE_UID, studies[at : at + STUDIES_IN_QUERY]
         answer = await _find_matches(association, key, local_only=False)
-        if any(association.node_service.patients.is_mixed(e.patients) for e in answer.matches):
+        if any(
+            association.node_service.patients.is_mixed(match.patients) for match in answer.matches
+        ):
             return True
     return False
 
@@ -396,7 +409,7 @@ async def _studies_with_patient(
         if with_priors and not match:
             match = await _is_prior(association, study, patient_id, issuer, matched)
         matches.setdefault(stripped_text(record, STUDY_INSTANCE_UID), set()).add(match)
-    if any(association.node_service.patients.is_mixed(each.patients) for each in found):
+    if any(association.node_service.patients.is_mixed(match.patients) for match in found):
         raise _two_patients()  # a study can only be retrieved as a whole
     if doubt and any(study not in matches for study in studies):
         raise doubt
@@ -414,12 +427,15 @@ async def _find_for_issuer(
         RetrievalFailed: the owners may have given that ID to two people.
     """
     answer = await _find_matches(association, key, local_only=local_only)
-    found, doubt = answer.matches, answer.doubt
-    if not issuer or not any(each.differing and _issuer(each.record) != issuer for each in found):
+    found = answer.matches
+    doubt = answer.doubt
+    if not issuer or not any(
+        match.differing and _issuer(match.record) != issuer for match in found
+    ):
         return found, doubt
     of_issuer = ISSUER_OF_PATIENT_ID, (issuer,)
     issued = await _find_matches(association, key, of_issuer, local_only=local_only)
-    by_patient = {_study_and_patient(each): each for each in issued.matches}
+    by_patient = {_study_and_patient(match): match for match in issued.matches}
     for at, merged in enumerate(found):
         own = by_patient.get(_study_and_patient(merged))
         if own is not None and merged.differing and _issuer(merged.record) != issuer:

@@ -38,7 +38,7 @@ def read_destinations(node: NodeService) -> tuple[Destination, ...]:
     found = [Destination(title) for title in own]
     shared = [view for view in node.delivery.shared() if view.title not in own]
     found += [Destination(view.title, view.name) for view in shared]
-    titles = [each.title for each in found]
+    titles = [entry.title for entry in found]
     return tuple(sorted((d for d in found if titles.count(d.title) == 1), key=lambda d: d.title))
 
 
@@ -56,7 +56,8 @@ async def send_studies(
         LocalFault: there is not exactly one AE with this title, or its clinic must not get a study.
         Unavailable: nothing was sent, or sending ended early; the error says why.
     """
-    tally, ended = SubOperationCounts(0), trio.Event()
+    tally = SubOperationCounts(0)
+    ended = trio.Event()
 
     async def report_progress() -> None:
         while not ended.is_set():
@@ -90,7 +91,9 @@ async def _deliver(
     if fault := order.fault():
         raise LocalFault(fault, "Copy the UIDs from a search, and the title from the AE.")
     title = order.destination
-    known = [e for e in await trio.to_thread.run_sync(own_aes, node) if e.title == title]
+    known = [
+        entry for entry in await trio.to_thread.run_sync(own_aes, node) if entry.title == title
+    ]
     members = () if known else node.delivery.sharers(title)
     if len(known) == 1:
         return await _send(node, known[0], order, tally)

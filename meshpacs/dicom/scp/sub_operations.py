@@ -89,7 +89,9 @@ class RetrievalFailed(Exception):
     def __init__(self, status: int, comment: str = "", offending: tuple[int, ...] = ()) -> None:
         """`comment` is the Error Comment, `offending` are the tags at fault."""
         super().__init__(comment)
-        self.status, self.comment, self.offending = status, comment, offending
+        self.status = status
+        self.comment = comment
+        self.offending = offending
 
 
 def not_found_yet(silent: int) -> RetrievalFailed:
@@ -107,7 +109,7 @@ def not_named() -> RetrievalFailed:
 def incomplete_comment(report: CompletenessReport | None) -> str:
     """The Error Comment that says how many members have answered; empty if none is missing."""
     members = () if report is None else report.asked
-    missing = sum(each.is_missing for each in members)
+    missing = sum(member.is_missing for member in members)
     return f"INCOMPLETE {len(members) - missing}/{len(members)}" if missing else ""
 
 
@@ -166,7 +168,8 @@ class SubOperations(Component):
         """
         tally = self._tally
         studies = tuple(dict.fromkeys(studies))
-        self._series, self._instances = frozenset(series), frozenset(instances)
+        self._series = frozenset(series)
+        self._instances = frozenset(instances)
         self._patient = patient
         async with self._streams:
             with self._operation.cancellable(), as_status(self._calling_title):
@@ -190,9 +193,8 @@ class SubOperations(Component):
                 await self._note_mixed_studies()
             sources = [part.source for part in self._further.values()]
             if tally.failures and sources and all(source.is_lost for source in sources):
-                raise RetrievalFailed(
-                    statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST
-                )  # but its list is here
+                # The instances are still listed here, but their data is lost.
+                raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST)
 
     async def _note_corrections(self) -> None:
         """Warn if a correction has come too late for the instances that were sent."""
@@ -321,7 +323,8 @@ class SubOperations(Component):
     async def _send_study(
         self, source: InstanceStream, entries: Sequence[InstanceEntry], to: Destination
     ) -> None:
-        operation, tally = self._operation, self._tally
+        operation = self._operation
+        tally = self._tally
         missing = {entry.sop_uid: None for entry in entries}
         arriving = aiter(source)
         while not operation.cancelled:
@@ -336,7 +339,8 @@ class SubOperations(Component):
                     self._count(entry, await to.store(source, entry))
                 except CannotSend as fault:
                     tally.fail(entry.sop_uid, str(fault))
-                    tally.refusals += fault.is_refusal
+                    if fault.is_refusal:
+                        tally.refusals += 1
                     break
                 thread = CStoreThread(source, lambda: operation.cancelled)
                 await to.continue_in(thread)
@@ -358,7 +362,8 @@ class SubOperations(Component):
             self._tally.warning += 1
         else:
             self._tally.fail(entry.sop_uid, f"The receiver answered {status:04X}.")
-            self._tally.refusals += status not in statuses.STORE_LATER
+            if status not in statuses.STORE_LATER:
+                self._tally.refusals += 1
 
 
 def _entries_of(parts: Iterable[_Part]) -> list[InstanceEntry]:

@@ -47,10 +47,12 @@ class Examination(Frozen):
         Returns the UIDs of the examination's own studies, normally one once it has images; the
         studies with its attachments; and the priors that are certain or matching.
         """
-        performed = (each.orders[0].study_uid for each in self.progress.steps)
+        performed = (step.orders[0].study_uid for step in self.progress.steps)
         uids = {first_text(self.step.record, worklist_files.STUDY_UID), *performed}
         entry = entry_of(self.step)
-        own, attached, priors = list[str](), list[Match](), list[Match]()
+        own = list[str]()
+        attached = list[Match]()
+        priors = list[Match]()
         for match in timeline.for_reading():
             # Some modalities keep only the accession number.
             accession = stripped_text(match.record, worklist_files.ACCESSION_NUMBER)
@@ -85,21 +87,25 @@ async def read_day(worklist: Worklist, performed: PerformedSteps, day: str) -> D
     Raises:
         Unavailable: the worklist's folder cannot be read.
     """
-    listing, begun = await with_timeout(worklist.everything), await performed.of_day(day)
+    listing = await with_timeout(worklist.everything)
+    begun = await performed.of_day(day)
 
     def work() -> Day:
         entries = list(map(Examination, listing.steps, worklist.progress(listing.steps)))
-        linked = {step.uid for each in entries for step in each.progress.steps}
+        linked = {step.uid for entry in entries for step in entry.progress.steps}
         entries += [_without_entry(step) for step in begun if step.uid not in linked]
-        dates = [_day_of(each.step) for each in entries]
-        found = [each for each, its in zip(entries, dates, strict=True) if its in (day, "")]
-        found.sort(key=lambda each: each.step.scheduled.start)
+        dates = [_day_of(entry.step) for entry in entries]
+        found = [entry for entry, its in zip(entries, dates, strict=True) if its in (day, "")]
+        found.sort(key=lambda entry: entry.step.scheduled.start)
         studies = {
-            (_order_of(e), first_text(e.record, worklist_files.STUDY_UID)) for e in listing.steps
+            (_order_of(step), first_text(step.record, worklist_files.STUDY_UID))
+            for step in listing.steps
         }
         orders = Counter(order for order, _ in studies)
-        found = [replace(e, shares_accession=orders[_order_of(e.step)] > 1) for e in found]
-        return Day(found, Counter(dates), len({each.file for each in listing.unusable}))
+        found = [
+            replace(entry, shares_accession=orders[_order_of(entry.step)] > 1) for entry in found
+        ]
+        return Day(found, Counter(dates), len({problem.file for problem in listing.unusable}))
 
     return await trio.to_thread.run_sync(work)
 
@@ -123,16 +129,16 @@ async def find_scheduled(node: NodeService, name: str) -> worklist_files.Step:
         Worklist.of(node.context.home, node.context.config.config).everything
     )
     steps = [
-        each
-        for each in listing.steps
-        if name.strip().casefold() in {key_of(each), entry_of(each).accession.casefold()} - {""}
+        step
+        for step in listing.steps
+        if name.strip().casefold() in {key_of(step), entry_of(step).accession.casefold()} - {""}
     ]
     if not steps:
         raise LocalFault(
             "The worklist has no such examination.",
             "It may have been changed or cancelled. Look it up again.",
         )
-    if len({each.scheduled.patient for each in steps}) > 1:
+    if len({step.scheduled.patient for step in steps}) > 1:
         raise LocalFault(
             "Several patients are scheduled with this accession number.",
             "Choose the examination on the page, under Scheduled.",
@@ -155,8 +161,13 @@ async def timelines_of(examinations: Sequence[Examination], node: NodeService) -
 
     No other clinic is asked about a patient who is restricted, or lacks a required consent.
     """
-    people = [node.patients.scheduled_person(as_study(each.step, node)) for each in examinations]
-    restricted = await node.recipients.restricted_patients([n for e in people for n in e.numbers])
+    people = [
+        node.patients.scheduled_person(as_study(examination.step, node))
+        for examination in examinations
+    ]
+    restricted = await node.recipients.restricted_patients(
+        [n for person in people for n in person.numbers]
+    )
     others = tuple(node.context.other_archives())
 
     async def not_asked_about(person: Person) -> NotAsked | None:
@@ -166,9 +177,10 @@ async def timelines_of(examinations: Sequence[Examination], node: NodeService) -
         is_restricted = others and not restricted.isdisjoint(person.numbers)
         return NotAsked(Unsought.RESTRICTED, others) if is_restricted else None
 
-    reasons = [await not_asked_about(each) for each in people]
-    shared = [each for each, why in zip(people, reasons, strict=True) if why is None]
-    from_mesh, found = iter(await find_timelines(node.patients, shared)), []
+    reasons = [await not_asked_about(person) for person in people]
+    shared = [person for person, why in zip(people, reasons, strict=True) if why is None]
+    from_mesh = iter(await find_timelines(node.patients, shared))
+    found = []
     for person, why in zip(people, reasons, strict=True):
         if why is not None:
             found += await find_timelines(node.patients, [person], why)
@@ -189,7 +201,8 @@ def _day_of(step: worklist_files.Step) -> str:
 
 
 def _without_entry(step: PerformedStep) -> Examination:
-    patient, order = step.patient, step.orders[0]
+    patient = step.patient
+    order = step.orders[0]
     entry = Entry(
         patient.patient_name, patient.number, patient.birth_date, step.sex, step.start_date,
         step.start_time, step.modality, step.station, step.description, order.accession,

@@ -141,12 +141,15 @@ def entry_of(step: Step) -> Entry:
 
 
 def _values(record: Record, keywords: dict[str, str]) -> dict[str, str]:
-    return {name: first_text(record, tag_of(each) or 0).strip() for name, each in keywords.items()}
+    return {
+        name: first_text(record, tag_of(keyword) or 0).strip() for name, keyword in keywords.items()
+    }
 
 
 def _identifiers_of(step: Step) -> Identifiers:
     values = _values(step.record, OF_ORDER)
-    if values["procedure_id"] == entry_of(step).accession:  # made up, and follows that number
+    # Such an ID was derived from the accession number, and must change with it.
+    if values["procedure_id"] == entry_of(step).accession:
         del values["procedure_id"]
     document = json.loads(step.file.read_bytes())
     further = (
@@ -246,21 +249,25 @@ def update_entry(
     with changing(home):
         if (old := read_entry(file)) is None:
             return
-        entry, had = change(entry_of(old)), _identifiers_of(old)
+        entry = change(entry_of(old))
+        had = _identifiers_of(old)
         if (entry, had.changed_by(warnings)) != (entry_of(old), had):
             write_entry(file, json_entry(entry, had.changed_by(warnings)))
             record_change(home.folder, f"changed worklist entry {entry.accession}")
 
 
 def _save(home: Home, name: str, entry: Entry, order: Identifiers | None) -> tuple[Entry, str]:
-    file, now = home.scheduled / f"{name}.json", datetime.now(UTC).astimezone()
-    others = [each for each in entry_files(home) if each.file.name != file.name]
+    file = home.scheduled / f"{name}.json"
+    now = datetime.now(UTC).astimezone()
+    others = [entry for entry in entry_files(home) if entry.file.name != file.name]
     identifiers = Identifiers(new_uid())
     if old := read_entry(file):
-        was, had = entry_of(old), _identifiers_of(old)
+        was = entry_of(old)
+        had = _identifiers_of(old)
         entry = replace(entry, accession=entry.accession or was.accession)
         if was.patient_id == entry.patient_id:
-            entry, identifiers = replace(entry, issuer=entry.issuer or was.issuer), had
+            entry = replace(entry, issuer=entry.issuer or was.issuer)
+            identifiers = had
         else:
             # Images may have been made already: another patient's must not join their study.
             # Performed steps refer to the step's ID.
@@ -273,7 +280,7 @@ def _save(home: Home, name: str, entry: Entry, order: Identifiers | None) -> tup
     if order:
         identifiers = identifiers.changed_by(order)
     _check_unique(entry, identifiers, others)
-    taken = {each.accession for each in others} if not entry.accession else set()
+    taken = {entry.accession for entry in others} if not entry.accession else set()
     while not entry.accession or entry.accession in taken:
         entry = replace(entry, accession=f"{now:%y%m%d}{secrets.randbelow(10**5):05}")
     write_entry(file, json_entry(entry, identifiers))
@@ -286,7 +293,8 @@ def _check_unique(entry: Entry, identifiers: Identifiers, others: list[EntryFile
 
     Only the ordered examinations of one patient may share them.
     """
-    is_ordered, accession = identifiers.placer or identifiers.filler, entry.accession.casefold()
+    is_ordered = identifiers.placer or identifiers.filler
+    accession = entry.accession.casefold()
     for other in others:
         if accession and other.accession.casefold() == accession:
             field = "accession"
@@ -294,7 +302,8 @@ def _check_unique(entry: Entry, identifiers: Identifiers, others: list[EntryFile
                 "Another entry has this accession number.", "Leave it empty to generate a new one."
             )
         elif other.study_uid == identifiers.study_uid:
-            field, fault = "study_uid", LocalFault("Another patient has this Study Instance UID.")
+            field = "study_uid"
+            fault = LocalFault("Another patient has this Study Instance UID.")
         else:
             continue
         if not (
@@ -320,12 +329,13 @@ def _without_old(entries: list[EntryFile], today: date) -> list[EntryFile]:
 
     Raises `LocalFault` if the worklist has no room for one more.
     """
-    oldest, kept = f"{today - timedelta(days=KEPT_DAYS):%Y%m%d}", []
-    for each in entries:
-        if each.date < oldest:
-            remove_file(each.file, missing_ok=True)
+    oldest = f"{today - timedelta(days=KEPT_DAYS):%Y%m%d}"
+    kept = []
+    for entry in entries:
+        if entry.date < oldest:
+            remove_file(entry.file, missing_ok=True)
         else:
-            kept.append(each)
+            kept.append(entry)
     if len(kept) >= MAX_SCHEDULED_ENTRIES:
         raise LocalFault("The worklist has {n} entries.", "Cancel those that are done.").format(
             n=len(kept)
@@ -334,7 +344,7 @@ def _without_old(entries: list[EntryFile], today: date) -> list[EntryFile]:
 
 
 def _titles(home: Home) -> set[str]:
-    return {each.title for each in read_ae_registry(home.ae_registry_file)}
+    return {entry.title for entry in read_ae_registry(home.ae_registry_file)}
 
 
 def json_entry(entry: Entry, identifiers: Identifiers) -> dict[str, object]:

@@ -41,11 +41,14 @@ DICTIONARY_CACHE = 4_096
 PERSON_NAME_GROUPS = ("Alphabetic", "Ideographic", "Phonetic")
 """The component groups of a person name in DICOM JSON (PS3.18 F.2.2)."""
 
-ACCESSION_NUMBER, STUDY_UID, PROCEDURE_ID, STEP_ID = (
-    0x0008_0050, 0x0020_000D, 0x0040_1001, 0x0040_0009,
-)  # fmt: skip
+ACCESSION_NUMBER = 0x0008_0050
+STUDY_UID = 0x0020_000D
+PROCEDURE_ID = 0x0040_1001
+STEP_ID = 0x0040_0009
 
-MODALITY, START_DATE, START_TIME = 0x0008_0060, 0x0040_0002, 0x0040_0003
+MODALITY = 0x0008_0060
+START_DATE = 0x0040_0002
+START_TIME = 0x0040_0003
 
 MADE_UP = uuid.UUID("6c1f1d2e-3c1b-4c56-9d5f-6f1b0a3c7e42")
 """Namespace of the identifiers that are made up (RFC 9562, 5.5)."""
@@ -56,7 +59,8 @@ _COMPOSABLE = re.compile("[^\uf900-\ufaff\U0002f800-\U0002fa1f]+")
 Unicode's normalization would replace those in names.
 """
 
-_NULLS, _CONTROLS = re.compile("\0+"), re.compile(r"[\0-\x1f\x7f]+")
+_NULLS = re.compile("\0+")
+_CONTROLS = re.compile(r"[\0-\x1f\x7f]+")
 
 
 class Step(Frozen):
@@ -78,9 +82,11 @@ class Step(Frozen):
     @property
     def scheduled(self) -> ScheduledStep:
         """The identifiers by which performed steps are matched to this step."""
-        record, item = self.record, self.item
+        record = self.record
+        item = self.item
         order = first_text(record, STUDY_UID), first_text(record, ACCESSION_NUMBER)
-        day, time = first_text(item, START_DATE), first_text(item, START_TIME)
+        day = first_text(item, START_DATE)
+        time = first_text(item, START_TIME)
         return ScheduledStep(
             replace(patient_in(record), study_uid=""),
             Order(*order, first_text(item, STEP_ID)),
@@ -102,7 +108,9 @@ def read_steps(file: Path, charset: str) -> tuple[tuple[Step, ...], tuple[str, .
     status = file.stat()
     if status.st_size > MAX_WORKLIST_FILE_BYTES:
         raise LocalFault(f"It has more than {MAX_WORKLIST_FILE_BYTES} bytes.")
-    data, codec, is_json = file.read_bytes(), default_codec(charset), file.suffix.lower() == ".json"
+    data = file.read_bytes()
+    codec = default_codec(charset)
+    is_json = file.suffix.lower() == ".json"
     entries = _read_json(data, codec) if is_json else [_read_dicom(data, codec)]
     steps: list[Step] = []
     faults: list[str] = []
@@ -123,7 +131,8 @@ def _read_dicom(data: bytes, codec: str) -> Record:
     preface = file_meta_of(data)
     if preface.transfer_syntax not in LITTLE_ENDIAN_SYNTAXES:
         raise LocalFault("It is neither Explicit nor Implicit VR Little Endian.")
-    explicit, body = preface.transfer_syntax == EXPLICIT_LITTLE, data[preface.offset :]
+    explicit = preface.transfer_syntax == EXPLICIT_LITTLE
+    body = data[preface.offset :]
     return read_data_set(body, explicit=explicit, default=codec, known=vr_of).record
 
 

@@ -58,7 +58,8 @@ def _values(keyword: str, vr: str, texts: list[str], faults: list[str]) -> Itera
         if vr in LONGEST and PROSE.search(keyword) and vr not in ("PN", "UI"):
             yield text[: LONGEST[vr]].rstrip()
         elif vr in LONGEST or vr in ("UC", "UR", "UT"):
-            groups, most = text.split("=") if vr == "PN" else [text], LONGEST.get(vr, len(text))
+            groups = text.split("=") if vr == "PN" else [text]
+            most = LONGEST.get(vr, len(text))
             if max(map(len, groups)) > most:
                 faults.append(f"{keyword} has more than {most} characters.")
             elif vr == "UI" and not re.fullmatch(r"[0-9]+(\.[0-9]+)*", text):

@@ -26,7 +26,7 @@ class Warnings(Frozen):
 def warnings_of(step: Step) -> Warnings:
     def text(keyword: str, record: Record = step.record, between: str = " ") -> str:
         return between.join(
-            e for e in record.get(tag_of(keyword) or 0, ()) if isinstance(e, str)
+            value for value in record.get(tag_of(keyword) or 0, ()) if isinstance(value, str)
         ).strip()
 
     priority = text("RequestedProcedurePriority")

@@ -261,7 +261,8 @@ class _Retrieval(Frozen):
         self, response: messages.RetrieveResponse, data: bytes, *, explicit: bool
     ) -> None:
         delivered = self._delivered
-        delivered.status, delivered.comment = response.status, response.comment
+        delivered.status = response.status
+        delivered.comment = response.comment
         delivered.remaining = response.remaining
         delivered.completed = response.completed or 0
         delivered.failed = response.failed or 0
@@ -276,7 +277,8 @@ class _Retrieval(Frozen):
         self, open_receiver: OpenReceiver, context_id: int, request: messages.StoreRequest
     ) -> None:
         """Receive the instance of one sub-operation and answer it."""
-        requestor, delivered = self._requestor, self._delivered
+        requestor = self._requestor
+        delivered = self._delivered
         syntax = requestor.agreement.contexts[context_id].transfer_syntax
         complete = False
         status = SUCCESS

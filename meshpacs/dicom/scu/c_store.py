@@ -91,7 +91,8 @@ class InstanceSender:
         `decodable` are the compressed transfer syntaxes that the source can decode.
         """
         self._endpoint = endpoint
-        self._priority, self._originator = priority, originator
+        self._priority = priority
+        self._originator = originator
         self._stack = stack
         self._decodable = decodable
         self._prefer = uids.syntax_uid(endpoint.prefer)
@@ -195,7 +196,8 @@ class InstanceSender:
     async def _send(
         self, requestor: Requestor, context: Context, source: InstanceSource, entry: InstanceEntry
     ) -> int:
-        sent, self._unanswered = self._unanswered, None
+        sent = self._unanswered
+        self._unanswered = None
         if sent is None:
             request = messages.StoreRequest(
                 has_data=True,

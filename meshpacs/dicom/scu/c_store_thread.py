@@ -63,7 +63,10 @@ class CStoreThread(Mutable):
                 await self._source.in_association_thread(
                     lambda: self._send(thread, entries, last, next_id)
                 )
-        self._source.skip(len(self.answered) + (self.unanswered is not None))
+        sent = len(self.answered)
+        if self.unanswered is not None:
+            sent += 1
+        self._source.skip(sent)
 
     def _send(
         self,

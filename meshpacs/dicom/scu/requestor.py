@@ -216,7 +216,8 @@ async def open_association(
 
 
 async def _connect(host: str, port: int, title: str) -> trio.SocketStream:
-    cause, remedy = phrase("no answer"), ""
+    cause = phrase("no answer")
+    remedy = ""
     with trio.move_on_after(CONNECT_S):
         try:
             return await trio.open_tcp_stream(host, port)
@@ -268,7 +269,10 @@ async def _handshake(
 def _request(
     endpoint: AeEndpoint, *contexts: Pair | str, roles: tuple[pdu.RoleSelection, ...] = ()
 ) -> pdu.AssociateRequest:
-    pairs = ((each, LITTLE_ENDIAN_SYNTAXES) if isinstance(each, str) else each for each in contexts)
+    pairs = (
+        (context, LITTLE_ENDIAN_SYNTAXES) if isinstance(context, str) else context
+        for context in contexts
+    )
     user = pdu.UserInformation(
         MAX_PDU_BYTES, IMPLEMENTATION_CLASS, negotiation.IMPLEMENTATION_VERSION, roles=roles
     )
@@ -380,7 +384,8 @@ def _speaks_tls(title: str) -> Unavailable:
 def _client_hello() -> bytes:
     """The first bytes of a TLS connection."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # no data is sent
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE  # no data is sent
     outgoing = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
         context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
