@@ -67,8 +67,11 @@ SOUGHT = 1_000
 SOUGHT_US = 3 * DAY_US
 """How long after its last instance a study's owners are sought: they may be off for a weekend."""
 
-SEEK_S, SEEK_AGAIN_S = 5.0, 600.0
-"""Seconds until members are asked about a study, and until silent ones are asked again."""
+SEEK_S = 5.0
+"""Seconds until members are asked about a study."""
+
+SEEK_AGAIN_S = 600.0
+"""Seconds until members that did not answer are asked again."""
 
 DATE_TIME, DATE, TIME = map(tag_of, ("AcquisitionDateTime", "AcquisitionDate", "AcquisitionTime"))
 
@@ -110,7 +113,8 @@ class Additions(Component):
     _returned: ReturnedInstances
 
     def __post_init__(self) -> None:
-        self._manifests, notes = self._services.manifest_store, self._notes
+        self._manifests = self._services.manifest_store
+        notes = self._notes
         self._own = Cache[frozenset[str]](CACHED_STUDIES, CACHED_S, lambda: notes.withdrawals)
         """The studies that have just got an own image, each with its added series."""
         self._studies = Cache[_Study](MAX_STUDY_INSTANCES, CACHED_S, lambda: notes.table.revision)
@@ -140,9 +144,11 @@ class Additions(Component):
         """
         if (unchanged := writer.finish()) is not None:
             return unchanged
-        written, context = writer.written, self._context
+        written = writer.written
+        context = self._context
         assert written is not None, "it is finished"
-        uid, entry = written.header.study_uid, written.entry
+        uid = written.header.study_uid
+        entry = written.entry
         returned = self._returned.recognise(writer, has_local_ids=has_local_ids)
         if returned and (result := self._store_returned(writer, written, returned)):
             return result
@@ -186,7 +192,8 @@ class Additions(Component):
         self, writer: InstanceWriter, written: WrittenInstance, returned: Returned
     ) -> StoreResult | None:
         """Store an instance with its study's patient; None if it is a new acquisition instead."""
-        archive, header = self._context.archive, written.header
+        archive = self._context.archive
+        header = written.header
         traces = archive.traces(header.study_uid, header.sop_uid)
         if returned.is_original:
             return self._store_original(writer, written, returned, traces)
@@ -240,7 +247,8 @@ class Additions(Component):
     ) -> StoreResult:
         written = writer.written
         assert written is not None, "it is finished"
-        uid, entry = written.header.study_uid, written.entry
+        uid = written.header.study_uid
+        entry = written.entry
         match attribution:
             case Attribution.OWN:
                 return self._store_own(writer, written, traces)
@@ -279,7 +287,8 @@ class Additions(Component):
     def _store_own(
         self, writer: InstanceWriter, written: WrittenInstance, traces: Traces
     ) -> StoreResult:
-        uid, stamp = written.header.study_uid, self._own.stamp()
+        uid = written.header.study_uid
+        stamp = self._own.stamp()
         added = self._claim_examination(written) if traces.has_marks else frozenset[str]()
         result = writer.store()
         if is_image(written.entry):
@@ -293,22 +302,30 @@ class Additions(Component):
 
         A modality may send its dose report before its images.
         """
-        archive, uid = self._context.archive, written.header.study_uid
+        archive = self._context.archive
+        uid = written.header.study_uid
         marks = archive.marks(uid)
         own = {
             written.header.series_uid,
             *marks.undecided.difference(self._restored.undecided(uid)),
         }
         if marks.added and is_image(written.entry):
-            senders, entries = archive.senders(uid), archive.own_entries(uid)
-            own |= {e.series_uid for e in entries if senders.get(e.sop_uid) == written.came_from}
+            senders = archive.senders(uid)
+            entries = archive.own_entries(uid)
+            own |= {
+                entry.series_uid
+                for entry in entries
+                if senders.get(entry.sop_uid) == written.came_from
+            }
         self._manifests.mark(uid, own=own)
         return marks.added - own
 
     def _store_addition(
         self, writer: InstanceWriter, written: WrittenInstance, owners: Owners
     ) -> StoreResult:
-        uid, entry, hidden = written.header.study_uid, written.entry, self._context.archive.hidden
+        uid = written.header.study_uid
+        entry = written.entry
+        hidden = self._context.archive.hidden
         mark = AddedSeries(entry.series_uid, owners)
         self._manifests.mark(uid, [mark])
         if not self._is_hidden(uid, owners):
@@ -331,7 +348,8 @@ class Additions(Component):
     # ------------------------------------------------------------ the facts
 
     def _arrival(self, written: WrittenInstance, study: _Study, traces: Traces) -> Arrival:
-        record, others = written.header.record, study.others
+        record = written.header.record
+        others = study.others
         oldest = datetime.fromtimestamp(self._context.clock.wall_s(), UTC) - NEW_ACQUISITION
         is_known = traces.is_staged or written.header.sop_uid in others.sop_uids
         moment = _acquired(record)
@@ -353,7 +371,8 @@ class Additions(Component):
 
     def _study(self, written: WrittenInstance, calling_ae: str | None, traces: Traces) -> _Study:
         header = written.header
-        uid, stamp = header.study_uid, self._studies.stamp()
+        uid = header.study_uid
+        stamp = self._studies.stamp()
         key = uid, header.series_uid, calling_ae, traces
         if (study := self._studies.get(key)) is not None:
             return study
@@ -385,7 +404,7 @@ class Additions(Component):
         ours = self._ownership.origins(study_uid).get(self._context.node, ())
         undecided = self._restored.undecided(study_uid)
         prior = _Prior(
-            own_series={e.series_uid for e in (*received, *ours)} - undecided.keys(),
+            own_series={entry.series_uid for entry in (*received, *ours)} - undecided.keys(),
             listed=self._restored.listed(study_uid, [issuer]),
             is_withdrawn=bool(self._restored.withdrawn_by(study_uid)),
         )
@@ -395,12 +414,13 @@ class Additions(Component):
 
     def _is_misfiled(self, header: Header) -> bool:
         """Whether an instance has an own patient's ID, which its study here has never had."""
-        archive, number = self._context.archive, stripped_text(header.record, PATIENT_ID)
+        archive = self._context.archive
+        number = stripped_text(header.record, PATIENT_ID)
         if not number or archive.absent_studies([header.study_uid]):
             return False
         studies = archive.patient_studies([number])
-        is_studys = any(each.study_uid == header.study_uid for each in studies)
-        return not is_studys and any(each.received for each in studies)
+        is_studys = any(study.study_uid == header.study_uid for study in studies)
+        return not is_studys and any(study.received for study in studies)
 
     def _sender(
         self,
@@ -410,7 +430,8 @@ class Additions(Component):
         *,
         is_foreign: bool,
     ) -> Sender:
-        header, uid = written.header, written.header.study_uid
+        header = written.header
+        uid = written.header.study_uid
         if calling_ae and self._is_shared(calling_ae):
             return Sender.SHARED
         if not is_foreign:
@@ -460,14 +481,16 @@ class Additions(Component):
     async def _seek_owners(self) -> None:
         """Get the manifests of one study that has only results here, as no copy may ever come."""
         await self._follow_notes()
-        context, now_s = self._context, trio.current_time()
+        context = self._context
+        now_s = trio.current_time()
         if any(map(context.connections.links_with, self._awaited)):
             self._awaited.clear()
             self._sought = dict.fromkeys(self._sought, now_s)
         due = (uid for uid, due_s in reversed(self._sought.items()) if due_s <= now_s)
         if (uid := next(due, None)) is None:
             return
-        self._sought[uid], silent = now_s + SEEK_AGAIN_S, set[NodeId]()
+        self._sought[uid] = now_s + SEEK_AGAIN_S
+        silent = set[NodeId]()
         if await context.executor.read(self._is_sought, uid):
             located = await self._services.locate(uid)
             asked = await ask_manifests(context, self._manifests, uid, located.holders, own=False)
@@ -491,7 +514,9 @@ class Additions(Component):
         context = self._context
         if not (context.other_archives() and context.archive.marks(study_uid).undecided):
             return False
-        last_us = max((each.arrived_us for each in context.archive.arrivals(study_uid)), default=0)
+        last_us = max(
+            (arrival.arrived_us for arrival in context.archive.arrivals(study_uid)), default=0
+        )
         return last_us > context.clock.wall() - SOUGHT_US and study_uid not in self._kept_inside()
 
     def _decide(self, study_uid: str) -> bool:
@@ -507,7 +532,9 @@ class Additions(Component):
         if is_own:
             self._manifests.mark(study_uid, own=results)
         elif results and (others := self._ownership.others(study_uid)).modalities:
-            self._manifests.mark(study_uid, [AddedSeries(e, others.versions) for e in results])
+            self._manifests.mark(
+                study_uid, [AddedSeries(series_uid, others.versions) for series_uid in results]
+            )
             archive.reindex_additions(study_uid)
         remaining = archive.marks(study_uid).undecided
         if remaining != undecided:

@@ -109,7 +109,8 @@ class DeliveryService:
 
         `send` carries out their orders.
         """
-        self._carry_out, self._shared_here = send, titles
+        self._carry_out = send
+        self._shared_here = titles
         await self._membership.publish_destinations(titles)
 
     def is_shared_here(self, title: str) -> bool:
@@ -122,7 +123,8 @@ class DeliveryService:
 
     def shared(self) -> tuple[SharedDestinationView, ...]:
         """AEs that other members share, by AE title."""
-        context, names = self._context, self._context.names()
+        context = self._context
+        names = self._context.names()
         shared = [
             SharedDestinationView(title, node, names[node])
             for node, member in context.roster.members().items()
@@ -135,7 +137,8 @@ class DeliveryService:
 
     async def _refer(self, member: NodeId, order: DeliveryOrder) -> None:
         """Let a member that has not named the patient fetch the studies of an order from here."""
-        context, access = self._context, self._access
+        context = self._context
+        access = self._access
         for study_uid in order.studies:
             await self._gate.check_reader(recipient(), study_uid)
         if access.lists.limits(member) is None:
@@ -168,7 +171,8 @@ class DeliveryService:
             Unavailable: the member cannot be reached, or a study waits after a restore.
             PeerFault: the member breaks the protocol.
         """
-        connections, to = self._context.connections, OtherMember(member, delivery=True)
+        connections = self._context.connections
+        to = OtherMember(member, delivery=True)
         withheld = await self._gate.withheld(to)
         if restricted := [uid for uid in order.studies if uid in withheld]:
             raise DeliveryRefused(
@@ -234,8 +238,10 @@ class DeliveryService:
             comment = result.comment.rstrip(".")
             raise Unavailable(
                 "{title} is reached through {name}, which says: {comment}.",
-                "`meshpacs dicom check {quote}` at {name} says more.",
-            ).format(title=title, name=view.name, comment=comment, quote=quoting.quote(title))
+                "`meshpacs dicom check {quoted_title}` at {name} says more.",
+            ).format(
+                title=title, name=view.name, comment=comment, quoted_title=quoting.quote(title)
+            )
         return view
 
     # ------------------------------------------------------------ orders of other members
@@ -263,7 +269,8 @@ class DeliveryService:
             )
 
     async def _carried_out(self, link: Link, order: DeliveryOrder) -> DeliveryResult:
-        peer, carry_out = link.peer, self._carry_out
+        peer = link.peer
+        carry_out = self._carry_out
         refusal = self._refusal(peer, order)
         to = OtherMember(peer, order.originator, delivery=True)
         retrieve_for(to)
@@ -386,7 +393,8 @@ def _update_tally(tally: SubOperationCounts, progress: messages.Delivering) -> N
         map(is_uid, progress.failed)
     ):
         raise PeerFault("A delivery reports too many failed instances at once, or invalid UIDs.")
-    tally.total, tally.completed = progress.total, progress.completed
+    tally.total = progress.total
+    tally.completed = progress.completed
     tally.warning = progress.warning
     for sop_uid in progress.failed:
         tally.fail(sop_uid, "The sending member has failed; its log says why.")

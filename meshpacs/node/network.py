@@ -58,8 +58,10 @@ class Network:
         settings: Settings | None,
     ) -> None:
         self.nursery: trio.Nursery
-        identity, roster = stored_identity.identity, stored_identity.roster
-        boot, clock = home.next_boot(), Clock()
+        identity = stored_identity.identity
+        roster = stored_identity.roster
+        boot = home.next_boot()
+        clock = Clock()
         authenticator = Authenticator(
             identity,
             roster,

@@ -191,7 +191,8 @@ class NodeService(NodeParts):
         import between two files.
         """
         async with self._imports:
-            archive, old_homes = self.context.archive, self.old_home_import()
+            archive = self.context.archive
+            old_homes = self.old_home_import()
             intercept = partial(self.additions.intercept_import, trio.lowlevel.current_trio_token())
             source = Importer(
                 archive, paths, issuer=issuer, screen=old_homes.screen, intercept=intercept

@@ -94,7 +94,7 @@ async def open_node(
 
             def borrowed() -> list[str]:
                 now_s = wall_us() // SECOND
-                return [e.study_uid for e in emergencies.now.borrowed if now_s < e.until_s]
+                return [loan.study_uid for loan in emergencies.now.borrowed if now_s < loan.until_s]
 
             async with (
                 _closed(await CommitmentStore.open(home.commitments, wall_us)) as commitments,

@@ -71,7 +71,9 @@ CREATE INDEX IF NOT EXISTS transactions_uid ON transactions (title, uid);
 CREATE INDEX IF NOT EXISTS transactions_state ON transactions (state);
 """
 
-OPEN, REPORTED, GIVEN_UP = "open", "reported", "given up"
+OPEN = "open"
+REPORTED = "reported"
+GIVEN_UP = "given up"
 
 
 class TransactionView(Frozen):
@@ -353,7 +355,8 @@ def retry_at(attempts: int, asked_us: Micros, now: Micros) -> Micros | None:
 
 def _transaction(row: Sequence[Any]) -> CommitmentTransaction:
     transaction = CommitmentTransaction(*row)
-    what, mend = from_stored(transaction.what), from_stored(transaction.mend)
+    what = from_stored(transaction.what)
+    mend = from_stored(transaction.mend)
     return replace(transaction, duplicate=bool(transaction.duplicate), what=what, mend=mend)
 
 

@@ -43,8 +43,10 @@ class AccessChanges:
         if not Home(self._home).pending_changes.exists():
             return
         changes = await trio.to_thread.run_sync(pending_changes, self._home)
-        for each in filter(attrgetter("detail"), changes):
-            self._audit.note(Event.CHANGED, user=each.user, detail=each.detail, at_us=each.at_us)
+        for change in filter(attrgetter("detail"), changes):
+            self._audit.note(
+                Event.CHANGED, user=change.user, detail=change.detail, at_us=change.at_us
+            )
         while not await self._audit.write():
             await trio.sleep(WRITE_S)
         await self.sign_pending()
@@ -54,12 +56,14 @@ class AccessChanges:
         """Sign and end the notes that the pending changes call for. Repeating it signs no more."""
         async with self._signing:
             last = {credential: (True, at_s) for credential, at_s in self._given.items()}
-            for each in await trio.to_thread.run_sync(pending_changes, self._home):
-                removed = [each.removed] if isinstance(each.removed, str) else each.removed
-                at_s = min(each.at_us // SECOND, self._store.now_s)
+            for change in await trio.to_thread.run_sync(pending_changes, self._home):
+                removed = [change.removed] if isinstance(change.removed, str) else change.removed
+                at_s = min(change.at_us // SECOND, self._store.now_s)
                 last |= dict.fromkeys(filter(None, removed), (False, at_s))
-                last |= dict.fromkeys(each.added, (True, at_s))
-            self._given = {each: at_s for each, (is_given, at_s) in last.items() if is_given}
+                last |= dict.fromkeys(change.added, (True, at_s))
+            self._given = {
+                credential: at_s for credential, (is_given, at_s) in last.items() if is_given
+            }
             try:
                 for credential, (is_given, at_s) in last.items():
                     await (self._reinstate if is_given else self.remove)(credential, at_s)
@@ -90,8 +94,14 @@ class AccessChanges:
 
     def _removals(self, credential: str, by: NodeId) -> list[SignedNote]:
         notes = self._store.table.notes
-        found = (e for e in notes.about(self._digest(credential), Act.REMOVE) if e.note.by == by)
-        return [each for each in found if all(end.note.by != by for end in notes.ends(each))]
+        found = (
+            signed
+            for signed in notes.about(self._digest(credential), Act.REMOVE)
+            if signed.note.by == by
+        )
+        return [
+            removal for removal in found if all(end.note.by != by for end in notes.ends(removal))
+        ]
 
     def on_removals(self, apply: Callable[[], Awaitable[None]]) -> None:
         """Call `apply` when a member has sent removals that this node did not know."""

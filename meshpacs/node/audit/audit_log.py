@@ -158,7 +158,8 @@ class AuditLog:
         """
         user = acting_user() if user is None else user
         if study_uid and event in (Event.OPENED, Event.SENT):
-            key, now_s = (event, user, clinic, study_uid, detail), trio.current_time()
+            key = (event, user, clinic, study_uid, detail)
+            now_s = trio.current_time()
             known_s = self._recent.pop(key, -SAME_ACCESS_S)
             self._recent[key] = now_s
             if len(self._recent) > REMEMBERED:
@@ -192,8 +193,8 @@ class AuditLog:
 
     def _write_waiting(self) -> bool:
         with self._writing:
-            for month, each in groupby(self._waiting[:], key=_month):
-                entries = tuple(each)
+            for month, group in groupby(self._waiting[:], key=_month):
+                entries = tuple(group)
                 try:
                     self._write(month, entries)
                 except (OSError, MeshError) as error:
@@ -207,7 +208,8 @@ class AuditLog:
         patients = patients_of(self._executor.archive, studies)
         unnamed = {uid for uid in studies if not self.may_name(uid)}
         # `_newest` is None during the write, so that the files are read again after an error.
-        (number, previous), self._newest = self._newest or self._read_newest(), None
+        (number, previous) = self._newest or self._read_newest()
+        self._newest = None
         lines = []
         for entry in entries:
             number += 1
@@ -298,9 +300,9 @@ class AuditLog:
     def local_recipients(self, study_uid: str) -> LocalRecipients:
         """The users, clients and AEs here that have lately got a study. For worker threads."""
         entries = [
-            (e.event.meaning, e.user.name, e.detail)
-            for e in self._waiting[:]
-            if e.study_uid == study_uid
+            (entry.event.meaning, entry.user.name, entry.detail)
+            for entry in self._waiting[:]
+            if entry.study_uid == study_uid
         ]
         encoded = msgspec.json.encode(study_uid)
         with suppress(OSError, Damaged):  # `check` reports it
@@ -312,7 +314,11 @@ class AuditLog:
         sent_to = SENT_TO.format(title="")
         return LocalRecipients(
             users={user for event, user, _ in entries if event == Event.OPENED.meaning},
-            aes={e.removeprefix(sent_to) for _, _, e in entries if e.startswith(sent_to)},
+            aes={
+                detail.removeprefix(sent_to)
+                for _, _, detail in entries
+                if detail.startswith(sent_to)
+            },
         )
 
     async def recipients_of_match(self, one: StudyPatient, other: StudyPatient) -> tuple[str, ...]:
@@ -333,7 +339,7 @@ class AuditLog:
         """The newest entries about members that have listed an owner's studies here."""
         await self.write()
         detail = listing_of(owner)
-        found = (each for each in self._views([detail]) if each.detail.startswith(detail))
+        found = (view for view in self._views([detail]) if view.detail.startswith(detail))
         return tuple(await trio.to_thread.run_sync(lambda: deque(found, maxlen=SHOWN)))
 
     def _search(
@@ -430,7 +436,10 @@ class AuditLog:
 
         def work() -> AccessCheckView:
             signed = {note.about.hex(): note for note in self._signed_digests()}
-            entries, first, broken, previous = 0, 0, [], ""
+            entries = 0
+            first = 0
+            broken = []
+            previous = ""
             found: set[str] = set()
             for line, file in self._lines():
                 place = _decoded(line, file, _Place)
@@ -454,7 +463,8 @@ class AuditLog:
 
 def _lines_backwards(path: Path, end: int | None = None) -> Iterator[tuple[int, bytes]]:
     """The complete lines before an offset, with their offsets. The file is open only to read."""
-    start, data = path.stat().st_size, b""
+    start = path.stat().st_size
+    data = b""
     start = start if end is None else min(start, end)
     while start:
         size = min(start, BLOCK_BYTES)

@@ -84,9 +84,9 @@ class AuditRequests(Component):
         if (studies := await read(told, wanted.studies)) or (is_open and patient_id):
             async with self._reading:
                 found = await self._record.about(studies, patient_id if is_open else None)
-            shown = await read(told, {each.study_uid for each in found} - {""})
+            shown = await read(told, {access.study_uid for access in found} - {""})
             shown = {uid for uid in shown if not await self._is_secret(peer, uid)} | {""}
-            found = tuple(each for each in found if each.study_uid in shown)
+            found = tuple(access for access in found if access.study_uid in shown)
         clinic = self._context.names().get(peer, short(peer))
         self._record.note(
             Event.ASKED,
@@ -151,7 +151,7 @@ class AuditRequests(Component):
         if not (patient_id or study_uid):
             return await self._ask_all(WantAccesses(0, (), listings=True), own, as_owner=True)
         read = self._context.executor.read
-        uids = {study_uid, *(each.study_uid for each in own)} - {""}
+        uids = {study_uid, *(access.study_uid for access in own)} - {""}
         if not study_uid:
             uids |= await read(self._record.studies_of, parse_patient_id(patient_id))
         return await self._ask_as_owner(uids, own)
@@ -164,7 +164,8 @@ class AuditRequests(Component):
     async def _ask_as_owner(
         self, uids: Collection[str], own: tuple[AccessView, ...]
     ) -> AuditEntriesView:
-        read, node = self._context.executor.read, self._context.node
+        read = self._context.executor.read
+        node = self._context.node
         signed = await read(lambda: [u for u in uids if self._context.archive.manifests(u)])
         studies = tuple(sorted(await read(self._told, node, signed)))
         if not studies:
@@ -173,12 +174,15 @@ class AuditRequests(Component):
         view = await self._ask_all(wanted, own, as_owner=True)
         if wanted.studies == studies:
             return view
-        return replace(view, clinics=tuple(replace(each, truncated=True) for each in view.clinics))
+        return replace(
+            view, clinics=tuple(replace(clinic, truncated=True) for clinic in view.clinics)
+        )
 
     async def _ask_all(
         self, wanted: WantAccesses, own: Sequence[AccessView], *, as_owner: bool = False
     ) -> AuditEntriesView:
-        context, members = self._context, self._context.roster.members()
+        context = self._context
+        members = self._context.roster.members()
 
         async def ask(link: Link) -> tuple[AccessState, bool, tuple[AccessView, ...]]:
             is_old = not members[link.peer].reports_to_owners
@@ -194,7 +198,8 @@ class AuditRequests(Component):
         found = await ask_members(
             context.connections, nodes, ask, within_s, "accesses_not_received"
         )
-        accesses, clinics = [*own], []
+        accesses = [*own]
+        clinics = []
         for node, result in found.items():
             name = context.name_of(node)
             failed = (
@@ -204,15 +209,17 @@ class AuditRequests(Component):
                 (failed, False, ()) if isinstance(result, NoAnswer) else result
             )
             clinics.append(AccessClinicView(node, name, state, truncated=truncated))
-            accesses += (replace(each, record_of=name) for each in entries)
+            accesses += (replace(entry, record_of=name) for entry in entries)
         # A holder does not record the patient of a study that it may not read.
         owned = await context.executor.read(self._told, context.node, wanted.studies)
         patients = await context.executor.read(patients_of, context.archive, owned)
-        for at, each in enumerate(accesses):
-            if not each.patient_id and (patient := patients.get(each.study_uid)):
-                accesses[at] = replace(each, patient_id=patient.number, issuer=patient.issuer)
+        for at, view in enumerate(accesses):
+            if not view.patient_id and (patient := patients.get(view.study_uid)):
+                accesses[at] = replace(view, patient_id=patient.number, issuer=patient.issuer)
         accesses.sort(key=lambda access: access.at_us)
-        return AuditEntriesView(tuple(accesses), tuple(sorted(clinics, key=lambda each: each.name)))
+        return AuditEntriesView(
+            tuple(accesses), tuple(sorted(clinics, key=lambda clinic: clinic.name))
+        )
 
 
 async def _studies_of(

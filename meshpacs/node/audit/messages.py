@@ -11,8 +11,10 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.node.audit.views import AccessView
 
-STUDY, PATIENT, OTHER = "110180", "2", "12"
-"""Types of ParticipantObjectID (PS3.15 A.5.1.2.4)."""
+# Types of ParticipantObjectID (PS3.15 A.5.1.2.4)
+STUDY = "110180"
+PATIENT = "2"
+OTHER = "12"
 
 PREFETCH = "prefetch"
 """The user name and the detail of the audit entry that a holder writes for a prefetch."""
@@ -23,8 +25,11 @@ NAMED = "named the patient"
 PREFETCHED_FROM = "prefetch from "
 """Begins the detail of the audit entry at the prefetching clinic. The holder's name follows."""
 
-SIGNED_OUT, NOT_ALLOWED = "signed out", "not allowed: "
-"""The detail of a sign-out, and the prefix of the detail of a request that a role forbids."""
+SIGNED_OUT = "signed out"
+"""The detail of a sign-out."""
+
+NOT_ALLOWED = "not allowed: "
+"""The prefix of the detail of a request that a role forbids."""
 
 
 def listing_of(owner: NodeId) -> str:
@@ -108,10 +113,11 @@ def audit_message(entry: Entry, source: str, patient: PatientId | None) -> dict[
 
 def access_view(message: Mapping[str, Any]) -> AccessView:
     """Convert an audit message to the form that is shown to users."""
-    event, (user, *_) = message["EventIdentification"], message["ActiveParticipant"]
+    event = message["EventIdentification"]
+    (user, *_) = message["ActiveParticipant"]
     objects = {
-        each["ParticipantObjectIDTypeCode"]: each["ParticipantObjectID"]
-        for each in message["ParticipantObjectIdentification"]
+        item["ParticipantObjectIDTypeCode"]: item["ParticipantObjectID"]
+        for item in message["ParticipantObjectIdentification"]
     }
     patient_id, _, issuer = objects.get(PATIENT, "").partition("^^^")
     return AccessView(

@@ -25,9 +25,19 @@ from meshpacs.node.audit.messages import (
 )
 from meshpacs.node.audit.views import AccessView
 
-SOURCE, DESTINATION, DESTINATION_MEDIA, SOURCE_MEDIA = "110153", "110152", "110154", "110155"
-LOGIN, EMERGENCY, SOFTWARE, OBJECT, USER = "110122", "110127", "110131", "110135", "110137"
-LOGOUT, RESTRICTED, URI_MEDIA, SEARCH = "110123", "110132", "110037", "10"
+SOURCE = "110153"
+DESTINATION = "110152"
+DESTINATION_MEDIA = "110154"
+SOURCE_MEDIA = "110155"
+LOGIN = "110122"
+EMERGENCY = "110127"
+SOFTWARE = "110131"
+OBJECT = "110135"
+USER = "110137"
+LOGOUT = "110123"
+RESTRICTED = "110132"
+URI_MEDIA = "110037"
+SEARCH = "10"
 
 MEANINGS = {
     SOURCE: "Source Role ID", DESTINATION: "Destination Role ID",
@@ -62,8 +72,10 @@ _EVENTS: Mapping[str, Event] = {
 
 def xml_message(message: Mapping[str, Any]) -> bytes:
     """The XML of a line of the audit log."""
-    stored, entry = message["EventIdentification"], access_view(message)
-    event, root = _EVENTS[stored["EventID"]["csd-code"]], Element("AuditMessage")
+    stored = message["EventIdentification"]
+    entry = access_view(message)
+    event = _EVENTS[stored["EventID"]["csd-code"]]
+    root = Element("AuditMessage")
     if event is Event.SENT and stored["EventActionCode"] == Event.PREFETCHED.value[2]:
         event = Event.PREFETCHED
     identification = _child(

@@ -101,7 +101,7 @@ class BackupDone(Frozen):
 
     def faults(self) -> list[LocalFault]:
         """The problems of missing or damaged files in the home."""
-        return [each.fault(is_encrypted=self.is_encrypted) for each in self.kept if each.is_problem]
+        return [file.fault(is_encrypted=self.is_encrypted) for file in self.kept if file.is_problem]
 
 
 def back_up(
@@ -218,7 +218,8 @@ def lacks_paper(home: Home) -> bool:
 
 def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFolder:
     """Check that the folder can hold this node's backup, and mark it."""
-    target, here = BackupFolder(folder), home.folder.resolve()
+    target = BackupFolder(folder)
+    here = home.folder.resolve()
     if folder.resolve().is_relative_to(here) or here.is_relative_to(folder.resolve()):
         raise LocalFault(
             "{folder} and the node's home {other} contain each other.",
@@ -336,7 +337,8 @@ class _Backup(Component):
 
     def _hidden(self) -> tuple[dict[BlobName, Path], list[Path]]:
         """The images in the archive's folder `hidden/`, and its other files."""
-        images, others = {}, []
+        images = {}
+        others = []
         for path in filter(Path.is_file, self._archive.images.hidden.rglob("*")):
             fetched = path.name.startswith(FETCHED)
             file = path.name.removeprefix(FETCHED if fetched else OWN)
@@ -354,10 +356,11 @@ class _Backup(Component):
             raise LocalFault(
                 "{archive} has no index.", "Start the node once with `meshpacs up`."
             ).format(archive=self._home.archive)
-        files, hidden = {}, self._archive.images.hidden
+        files = {}
+        hidden = self._archive.images.hidden
         # Copied after the index: a migration lists a study in this file before storing its images.
         last = self._home.decisions
-        first = (each for each in _files(self._home, self._archive.folder) if each != last)
+        first = (path for path in _files(self._home, self._archive.folder) if path != last)
         for path in (*first, *sorted(self._hidden()[1]), index, last):
             with suppress(FileNotFoundError):  # removed meanwhile, or never made
                 if (digest := self._copy(path)) is None:
@@ -419,7 +422,8 @@ class _Backup(Component):
                     yield name
 
         total = len(new) + sum(1 for _ in wanted())
-        names, done = chain(new, wanted()), 0
+        names = chain(new, wanted())
+        done = 0
 
         def source(name: BlobName) -> BinaryIO:
             path = new.get(name) or self._archive.path(name)
@@ -454,7 +458,8 @@ class _Backup(Component):
         name = ""
         with suppress(LocalFault):  # a mistake in config.toml
             name = load_config(self._home.config, {}).name
-        target, identity = self._target, read_stored_identity(self._home)
+        target = self._target
+        identity = read_stored_identity(self._home)
         previous = target.record() or BackupRecord(identity.identity.node.hex())
         kept = keep_good_copies(target, previous, files, self._forget)
         record = BackupRecord(
@@ -467,7 +472,7 @@ class _Backup(Component):
             images=images,
             size_bytes=int(size),
             without_s3=self._without_s3 and Home.s3_address.name in files,
-            kept=tuple(each.name for each in kept if each.copy and each.is_problem),
+            kept=tuple(file.name for file in kept if file.copy and file.is_problem),
         )
         record = with_time(record, previous)
         notes = target.plain_file(files[NOTES]) if NOTES in files else None
@@ -513,13 +518,14 @@ class _Backup(Component):
         ]
         lost = losses(index)
         (listed,) = index.execute("SELECT count(*) FROM contents").fetchone()
-        done, left_out = listed, 0
+        done = listed
+        left_out = 0
         for name in lacking(self._images, index):
             done -= 1
             left_out += self._without_s3 and is_in_bucket(index, name)
         done += sum(self._target.image_path(name).exists() for name in hidden)
         for loss in lost:
-            names = (BlobName(loss.content_root, loss.transfer_syntax, each) for each in KINDS)
+            names = (BlobName(loss.content_root, loss.transfer_syntax, kind) for kind in KINDS)
             if any(self._target.image_path(name).exists() for name in names):
                 done += 1
             else:
@@ -551,9 +557,9 @@ def _files(home: Home, images: Path) -> Iterator[Path]:
     for folder, subfolders, names in os.walk(home.folder):
         here = Path(folder)
         subfolders[:] = sorted(
-            each
-            for each in subfolders
-            if is_wanted(here / each, "/") and (here / each).resolve() not in archives
+            name
+            for name in subfolders
+            if is_wanted(here / name, "/") and (here / name).resolve() not in archives
         )
         paths = (here / name for name in sorted(names))
         yield from (path for path in paths if is_wanted(path) and path.is_file())
@@ -615,8 +621,10 @@ def last_good_backup_us(home: Home, now_us: int) -> int:
 
 def backup_age(context: NodeContext) -> Iterator[Problem]:
     """Report the age of the newest usable backup, if there is one: its timer may have stopped."""
-    home, config = context.home, context.config.config
-    made, own = backups_made(home), str(Path(config.backup_folder))
+    home = context.home
+    config = context.config.config
+    made = backups_made(home)
+    own = str(Path(config.backup_folder))
     if config.backup_encrypt and own in made and own not in encrypted_backups(home):
         yield Problem(
             Health.DEGRADED,
@@ -629,7 +637,7 @@ def backup_age(context: NodeContext) -> Iterator[Problem]:
     if made:
         # The age of a backup that a wrong clock has dated in the future is unknown.
         now_us = context.clock.wall()
-        past = {each: at_us for each, at_us in made.items() if at_us < now_us + CLOCK_ERROR_US}
+        past = {folder: at_us for folder, at_us in made.items() if at_us < now_us + CLOCK_ERROR_US}
         folder = max(past or made, key=made.__getitem__)
         old = not past or now_us - made[folder] > BACKUP_OLD_US
         old = old and not context.is_dedicated_relay  # it needs only its keys back
@@ -637,8 +645,8 @@ def backup_age(context: NodeContext) -> Iterator[Problem]:
             Health.DEGRADED if old else Health.FINE,
             "The last backup was made on {day}, in {folder}.",
             phrase(
-                "Repeat `meshpacs backup {quote}`, and check its timer.",
-                quote=quoting.quote(folder),
+                "Repeat `meshpacs backup {quoted_folder}`, and check its timer.",
+                quoted_folder=quoting.quote(folder),
             )
             if old
             else "",

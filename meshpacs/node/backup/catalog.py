@@ -91,8 +91,8 @@ class SavedStudy(Mutable):
 
     def decoded_manifests(self) -> tuple[Manifest, ...]:
         """The study's manifests, as `ManifestStore.stored` returns them."""
-        signed = (each for _, row in self.manifests.values() for each in read_stored(row))
-        return counting_parts([read_body(read_signed(each).manifest) for each in signed])
+        signed = (packed for _, row in self.manifests.values() for packed in read_stored(row))
+        return counting_parts([read_body(read_signed(packed).manifest) for packed in signed])
 
 
 class Decisions(Frozen):
@@ -132,7 +132,10 @@ class Decisions(Frozen):
 
         Its owner may need a hidden copy back.
         """
-        return all(e.note.act == Act.RESTRICT for e in self.notes.erasures(self.digest(study_uid)))
+        return all(
+            erasure.note.act == Act.RESTRICT
+            for erasure in self.notes.erasures(self.digest(study_uid))
+        )
 
     def erasure(self, study_uid: str, origin: bytes) -> Erasure:
         """The withdrawn part of an origin's manifests."""
@@ -145,7 +148,10 @@ class Decisions(Frozen):
         own = self.erasure(study.uid, self.node)
         manifests = study.decoded_manifests()
         added = {
-            e.sop_uid for each in manifests if each.origin == self.node for e in added_entries(each)
+            entry.sop_uid
+            for manifest in manifests
+            if manifest.origin == self.node
+            for entry in added_entries(manifest)
         }
         claimed = {
             key
@@ -154,7 +160,7 @@ class Decisions(Frozen):
             if image.instance.sop_uid not in added
             if not (own.whole or own.covers(image.instance.sop_uid, key[0]))
         }
-        for share in (share for each in manifests for share in shares(each)):
+        for share in (share for manifest in manifests for share in shares(manifest)):
             erasure = self.erasure(study.uid, share.origin)
             if not erasure.withdraws(share.version):
                 claimed |= {
@@ -177,7 +183,9 @@ class Catalog(Component):
     """The notes that the node had when the backup was made."""
 
     def __post_init__(self) -> None:
-        self._databases = [each for each in (self.index, self.retained) if each is not None]
+        self._databases = [
+            database for database in (self.index, self.retained) if database is not None
+        ]
 
     def study_uids(self, *, only_retained: bool = False) -> list[str]:
         """The studies of which the backup has images or manifests.
@@ -199,7 +207,8 @@ class Catalog(Component):
             "SELECT count(*) FROM contents c WHERE (EXISTS (SELECT 1 FROM instances WHERE content ="
             " c.content) OR EXISTS (SELECT 1 FROM conflicts WHERE content = c.content))"
         )
-        index, query = self.index, "SELECT DISTINCT root, transfer_syntax FROM images"
+        index = self.index
+        query = "SELECT DISTINCT root, transfer_syntax FROM images"
         keys = () if self.retained is None else self.retained.execute(query)
         count = sum(index is None or image_of(index, key) is None for key in keys)
         return (
@@ -306,11 +315,11 @@ def as_inactive(image: SavedImage) -> SavedImage:
 def write_study(con: sqlite3.Connection, study: SavedStudy) -> None:
     """Add a study to a database of retained images."""
     for image in study.images.values():
-        each = image.instance
+        kept = image.instance
         con.execute(
             f"INSERT OR REPLACE INTO images VALUES ({', '.join('?' * 16)})",  # noqa: S608
-            (study.uid, *image.key, each.name.fetched, each.sop_uid, each.own, each.arrived_us,
-             each.active, each.settled, each.number, each.came_from, image.survived,
+            (study.uid, *image.key, kept.name.fetched, kept.sop_uid, kept.own, kept.arrived_us,
+             kept.active, kept.settled, kept.number, kept.came_from, image.survived,
              image.state.value, image.deleted, image.since_s, image.hidden),
         )  # fmt: skip
     con.executemany(

@@ -71,7 +71,8 @@ class Encrypted(Coding):
     key: BucketKey
 
     def __init__(self, key: BucketKey) -> None:
-        self.key, self.fingerprint = key, key.fingerprint
+        self.key = key
+        self.fingerprint = key.fingerprint
         # Shuffled, because the name of a subfolder is the first byte of its images' digests.
         self._subfolders = sorted(SUBFOLDERS, key=self.home_file)
 
@@ -101,7 +102,9 @@ class Encrypted(Coding):
             raise
 
     def writer(self, file: BinaryIO, content: ObjectId, size: int, /) -> Write:
-        waiting, numbers, left = bytearray(), count(), size
+        waiting = bytearray()
+        numbers = count()
+        left = size
 
         def write(piece: bytes) -> None:
             nonlocal left

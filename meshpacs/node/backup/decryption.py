@@ -23,11 +23,14 @@ def decrypt(folder: Path, key: BucketKey, target: Path, show: Show) -> tuple[int
     Raises:
         LocalFault: the key is wrong, or the target is not empty or in the backup.
     """
-    backup, plain = BackupFolder(folder, Encrypted(key)), BackupFolder(target)
+    backup = BackupFolder(folder, Encrypted(key))
+    plain = BackupFolder(target)
     try:
-        record, damaged = backup.complete_record(), []
+        record = backup.complete_record()
+        damaged = []
     except Damaged:
-        record, damaged = BackupRecord(""), [RECORD]
+        record = BackupRecord("")
+        damaged = [RECORD]
     _check_outside(target, folder)
     with disk.disk_faults(target):
         if plain.record() != BackupRecord(record.node) and any(target.glob("*")):
@@ -35,7 +38,9 @@ def decrypt(folder: Path, key: BucketKey, target: Path, show: Show) -> tuple[int
         disk.make_folder(target)
         plain.write_record(BackupRecord(record.node))
         disk.make_folder(plain.files)
-        store, done, unreadable = plain.images(create=True), 0, dict[BlobName, MeshError]()
+        store = plain.images(create=True)
+        done = 0
+        unreadable = dict[BlobName, MeshError]()
         removed = [name for name, _ in backup.removed_images()] if record.made_us else []
         names = chain(backup.images(create=False).names(), removed)
         wanted = (name for name in names if not plain.image_path(name).exists())
@@ -62,7 +67,8 @@ def decrypt_file(folder: Path, key: BucketKey, target: Path, name: str) -> Path:
     Raises:
         LocalFault: the key is wrong, the backup has no good copy, or the target has that file.
     """
-    backup, path = BackupFolder(folder, Encrypted(key)), target / name
+    backup = BackupFolder(folder, Encrypted(key))
+    path = target / name
     digest = backup.complete_record().files.get(Path(name).as_posix())
     if digest is None or not backup.is_intact(digest):
         raise LocalFault(

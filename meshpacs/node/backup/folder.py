@@ -53,7 +53,8 @@ from meshpacs.node.core.home import Home
 
 T = TypeVar("T")
 
-FORMAT, ENCRYPTED_FORMAT = 1, 2
+FORMAT = 1
+ENCRYPTED_FORMAT = 2
 
 RECORD = "backup.json"
 
@@ -158,7 +159,7 @@ class BackupImages(BlobStore):
 
     def walk(self) -> Iterator[tuple[bool, str, dict[str, int]]]:
         coding = self._coding
-        plain = {coding.subfolder(each): each for each in SUBFOLDERS}
+        plain = {coding.subfolder(name): name for name in SUBFOLDERS}
         for fetched, subfolder, stored in super().walk():
             first = plain[subfolder]
             sizes = {
@@ -259,7 +260,8 @@ class BackupFolder:
             Damaged: it cannot be read.
             LocalFault: a newer version of meshpacs has written it, or the key is wrong.
         """
-        path, key = self.folder / RECORD, self.coding.key
+        path = self.folder / RECORD
+        key = self.coding.key
         if (label := self.label()) is None:
             return None
         if key is not None:
@@ -383,7 +385,8 @@ class BackupFolder:
             write(plain)
         except (OSError, sqlite3.Error) as error:
             fault = disk.disk_fault(error, plain.parent)
-            if plain != temporary and isinstance(fault, disk.DiskFull):  # the home's disk is
+            # The full disk is then the home's, not the backup's.
+            if plain != temporary and isinstance(fault, disk.DiskFull):
                 raise fault from error
             raise
         digest = file_digest(plain)
@@ -415,8 +418,8 @@ class BackupFolder:
         for file in self.files.iterdir():
             if file.name not in listed:
                 disk.remove_file(file)
-        for each in self.images(create=True).arriving.iterdir():
-            disk.remove_file(each)
+        for path in self.images(create=True).arriving.iterdir():
+            disk.remove_file(path)
 
 
 def _is_in_home(path: str) -> bool:

@@ -99,7 +99,9 @@ class OldHome:
     @cached_property
     def notes(self) -> frozenset[bytes]:
         """The signed notes, not verified."""
-        return frozenset(e for (e,) in self._read(self._home.notes, "SELECT signed FROM notes"))
+        return frozenset(
+            packed for (packed,) in self._read(self._home.notes, "SELECT signed FROM notes")
+        )
 
     @cached_property
     def unreleased(self) -> frozenset[str]:
@@ -115,7 +117,7 @@ class OldHome:
 
     @cached_property
     def consents(self) -> dict[PatientId, Consent]:
-        return {each.patient: each for each in table.read_consents(self._decided)}
+        return {consent.patient: consent for consent in table.read_consents(self._decided)}
 
     @cached_property
     def issuers(self) -> set[str]:
@@ -125,15 +127,19 @@ class OldHome:
 
     def has_consent(self, study_uid: str) -> bool:
         ids = self.patients(study_uid)
-        ids = [PatientId(each.number, "") if each.issuer in self.issuers else each for each in ids]
-        return bool(ids) and all(each in self.consents for each in ids)
+        ids = [
+            PatientId(patient.number, "") if patient.issuer in self.issuers else patient
+            for patient in ids
+        ]
+        return bool(ids) and all(patient in self.consents for patient in ids)
 
     def requires_consent(self) -> bool:
         return bool(self._decided("SELECT 1 FROM facts WHERE name = ?", table.OPT_IN))
 
     def check_complete(self, own: Home) -> None:
         """Raise `LocalFault` if the old home has images in a bucket whose key this node lacks."""
-        key, own_key = self._path(self._home.s3_key), own.s3_key
+        key = self._path(self._home.s3_key)
+        own_key = own.s3_key
         if key is None or (self._record is not None and not self._record.without_s3):
             return
         with _readable(key):

@@ -111,7 +111,8 @@ class OldHomeImport(Component):
             if file.kind == "fetched":
                 raise _left_out("It is a copy whose owner is not known.")
             return Handling(check=partial(self._check, home, None))
-        uid, root = image.study_uid, file.name.root
+        uid = image.study_uid
+        root = file.name.root
         if image.own and image.sop_uid in self._added(home, uid):
             image = image._replace(own=False)
         if not image.own and uid in home.confined:
@@ -120,7 +121,7 @@ class OldHomeImport(Component):
         if not image.own and not origins:
             raise _left_out("It is a copy that is erased or restricted, or has no known owner.")
         self._check(home, image, uid, image.sop_uid, root)
-        if not image.own and not any(self._is_old(home, each) for each in origins):
+        if not image.own and not any(self._is_old(home, origin) for origin in origins):
             return Handling(own=False)
         # Without a manifest nobody has a copy, and nothing else says who has issued the Patient ID.
         issuer = self._context.roster.issuers.get(home.node, "")
@@ -150,17 +151,18 @@ class OldHomeImport(Component):
         notes = self._store.table.notes
         successors = () if home is None else notes.line_of(home.node)[1:]
         return any(
-            each.note.act == Act.RESTRICT and each.note.by in successors
-            for each in notes.erasures(self._store.digest(uid))
+            erasure.note.act == Act.RESTRICT and erasure.note.by in successors
+            for erasure in notes.erasures(self._store.digest(uid))
         )
 
     def _is_erased(
         self, home: OldHome | None, image: OldImage | None, uid: str, sop_uid: str, root: Digest
     ) -> bool:
-        store, notes = self._store, self._store.table.notes
+        store = self._store
+        notes = self._store.table.notes
         own = image is not None and image.own
         erasures = notes.erasures(store.digest(uid))
-        for origin in {origin_of(each.note) for each in erasures}:
+        for origin in {origin_of(erasure.note) for erasure in erasures}:
             is_old = self._is_old(home, origin)
             erasure = store.erased(uid, origin, restricted=not is_old)
             if erasure is None or (own and not is_old):  # each owner decides about its own part
@@ -170,7 +172,9 @@ class OldHomeImport(Component):
                 and image is not None
                 and image.arrived_us >= erasure.at_s * SECOND
                 and all(
-                    each.packed in home.notes for each in erasures if each.note.act == Act.ERASE
+                    erasure.packed in home.notes
+                    for erasure in erasures
+                    if erasure.note.act == Act.ERASE
                 )
             )
             is_erased = erasure.whole or (erasure.at_s and not came_later)
@@ -183,28 +187,32 @@ class OldHomeImport(Component):
 
         Returns, for each content, the origins that still list it.
         """
-        manifests, store = self._services.manifest_store, self._store
+        manifests = self._services.manifest_store
+        store = self._store
         if home is not None:
             manifests.keep_stored(uid, home.manifests(uid))
         origins: dict[Digest, set[NodeId]] = {}
-        for manifest in (share for each in manifests.stored(uid) for share in shares(each)):
-            is_old = self._is_old(home, manifest.origin)
-            erasure = store.erased(uid, manifest.origin, restricted=not is_old) or Erasure()
-            for entry in () if erasure.withdraws(manifest.version) else manifest.entries:
+        for part in (share for manifest in manifests.stored(uid) for share in shares(manifest)):
+            is_old = self._is_old(home, part.origin)
+            erasure = store.erased(uid, part.origin, restricted=not is_old) or Erasure()
+            for entry in () if erasure.withdraws(part.version) else part.entries:
                 if not erasure.covers(entry.sop_uid, entry.root):
-                    origins.setdefault(entry.root, set()).add(manifest.origin)
+                    origins.setdefault(entry.root, set()).add(part.origin)
         return origins
 
     def _additions(self, home: OldHome, uid: str) -> set[str]:
         """The instances that the old node has received as additions to another clinic's study."""
         self._listed(home, uid)
         stored = self._services.manifest_store.stored(uid)
-        return {e.sop_uid for m in stored if m.origin == home.node for e in added_entries(m)}
+        return {
+            entry.sop_uid for m in stored if m.origin == home.node for entry in added_entries(m)
+        }
 
     def _correct(self, home: OldHome | None, uid: str) -> bool:
         """Store a study's manifests and correction. Returns whether it has a correction."""
         self._listed(home, uid)
-        archive, store = self._context.archive, self._store
+        archive = self._context.archive
+        store = self._store
         has_notes = bool(store.table.notes.about(store.digest(uid), Act.CORRECT))
         saved = None if home is None else home.correction(uid)
         if saved is not None and not (saved.published == 1 and has_notes):
@@ -264,7 +272,7 @@ class OldHomeImport(Component):
         for uid in home.study_uids():
             erasure = self._store.erased(uid, home.node, restricted=False)
             is_erased = erasure is not None and bool(erasure.whole or erasure.at_s)
-            (erased if is_erased else kept).update(each.number for each in home.patients(uid))
+            (erased if is_erased else kept).update(patient.number for patient in home.patients(uid))
         return erased - kept - {""}
 
     async def _catch_up(self, old: NodeId) -> None:
@@ -279,7 +287,8 @@ class OldHomeImport(Component):
             )
 
     def _verified_notes(self, home: OldHome) -> list[bytes]:
-        read, verified = self._store.reader(), []
+        read = self._store.reader()
+        verified = []
         for packed in home.notes:
             with suppress(PeerFault):  # a note of another mesh
                 if (signed := read(packed)) is not None:
@@ -289,12 +298,12 @@ class OldHomeImport(Component):
     async def _adopt(self, home: OldHome, objections: Objections) -> int:
         """Take over the old node's restrictions or opt-outs, and return their number."""
         old = await trio.to_thread.run_sync(home.objections, objections.PURPOSE)
-        ids = {each.patient for each in old}
+        ids = {entry.patient for entry in old}
         patients = await trio.to_thread.run_sync(self._objecting, home, ids, objections.STUDY_ACT)
-        new = patients.difference(each.patient for each in objections.entries())
-        firm = {each.patient.number for each in old if not each.is_withdrawal}
-        numbers = {each.number for each in ids} - firm
-        withdrawn = {each for each in new if each.number in numbers}
+        new = patients.difference(entry.patient for entry in objections.entries())
+        firm = {entry.patient.number for entry in old if not entry.is_withdrawal}
+        numbers = {patient.number for patient in ids} - firm
+        withdrawn = {patient for patient in new if patient.number in numbers}
         await objections.add(withdrawn, is_withdrawal=True)
         await objections.add(new - withdrawn)
         return len(patients)
@@ -312,14 +321,18 @@ class OldHomeImport(Component):
         if is_same:
             await self._consents.adopt(consents.values(), issuers)
         notes = self._store.table.notes
-        noted = (each for each in notes.all(Act.OPT_IN) if self._is_old(home, each.note.by))
+        noted = (signed for signed in notes.all(Act.OPT_IN) if self._is_old(home, signed.note.by))
         was_required |= not all(map(notes.ends, noted))
         if was_required and not (is_same and self._consents.is_required):
             self._needing_consent.add(home)
 
     def _open_notes(self, study_uid: str, act: Act) -> list[SignedNote]:
         notes = self._store.table.notes
-        return [e for e in notes.about(self._store.digest(study_uid), act) if not notes.ends(e)]
+        return [
+            signed
+            for signed in notes.about(self._store.digest(study_uid), act)
+            if not notes.ends(signed)
+        ]
 
     def _objecting(self, home: OldHome, listed: set[PatientId], act: Act) -> set[PatientId]:
         """The patients with a restriction or opt-out at the old node, with the IDs that apply here.
@@ -327,24 +340,26 @@ class OldHomeImport(Component):
         They come from the old node's table and from its notes.
         """
         old_issuer = self._context.roster.issuers.get(home.node)
-        renamed = (each for each in listed if each.issuer in home.issuers)
-        patients = listed | {PatientId(each.number, old_issuer or "") for each in renamed}
+        renamed = (patient for patient in listed if patient.issuer in home.issuers)
+        patients = listed | {PatientId(patient.number, old_issuer or "") for patient in renamed}
         for uid in home.study_uids() if self._store.table.notes.all(act) else ():
-            if any(self._is_old(home, each.note.by) for each in self._open_notes(uid, act)):
+            if any(self._is_old(home, signed.note.by) for signed in self._open_notes(uid, act)):
                 patients.update(  # including linked Patient IDs
                     patient
                     for patient in home.patients(uid)
-                    if not any(_covers(each, patient) for each in patients)
+                    if not any(_covers(objector, patient) for objector in patients)
                 )
         # Images that name no issuer get this clinic's, until a handover says otherwise.
         if old_issuer and self._is_other_clinic(home, patients, act):
-            patients = {PatientId(each.number, each.issuer or old_issuer) for each in patients}
+            patients = {
+                PatientId(patient.number, patient.issuer or old_issuer) for patient in patients
+            }
         elif old_issuer != self._issuer:
             patients = {
-                PatientId(each.number, "") if old_issuer in (None, each.issuer) else each
-                for each in patients
+                PatientId(patient.number, "") if old_issuer in (None, patient.issuer) else patient
+                for patient in patients
             }
-        return {each for each in patients if each.number}
+        return {patient for patient in patients if patient.number}
 
     def _is_other_clinic(self, home: OldHome, patients: Collection[PatientId], act: Act) -> bool:
         """Whether this node is a successor with its own patients, to whom these IDs do not apply.
@@ -352,8 +367,10 @@ class OldHomeImport(Component):
         This requires that each study of these patients has its own note, which covers the study
         under any issuer.
         """
-        store, node, names = self._store, self._context.node, self._context.chosen_names()
-        numbers = {each.number for each in patients}
+        store = self._store
+        node = self._context.node
+        names = self._context.chosen_names()
+        numbers = {patient.number for patient in patients}
         return (
             node in store.table.notes.line_of(home.node)
             and names.get(home.node) != names.get(node)
@@ -361,26 +378,27 @@ class OldHomeImport(Component):
             and all(
                 self._open_notes(uid, act)
                 for uid in home.study_uids()
-                if any(each.number in numbers for each in home.patients(uid))
+                if any(patient.number in numbers for patient in home.patients(uid))
             )
         )
 
     async def _sign_corrections(self, home: OldHome) -> None:
         """Sign the old node's corrections again: without a handover they would not count here."""
-        store, node = self._store, self._context.node
+        store = self._store
+        node = self._context.node
         notes = store.table.notes
 
         def is_replaced(signed: SignedNote) -> bool:
             return any(
-                (each.by_founder or each.note.by == node) and each.note.at_s >= signed.note.at_s
-                for each in notes.about(signed.note.about, Act.CORRECT)
+                (other.by_founder or other.note.by == node) and other.note.at_s >= signed.note.at_s
+                for other in notes.about(signed.note.about, Act.CORRECT)
             )
 
         wanted = [
-            each.note
-            for each in notes.all(Act.CORRECT)
-            if self._is_old(home, each.note.by) and node not in notes.line_of(each.note.by)
-            if not notes.ends(each) and not is_replaced(each)
+            signed.note
+            for signed in notes.all(Act.CORRECT)
+            if self._is_old(home, signed.note.by) and node not in notes.line_of(signed.note.by)
+            if not notes.ends(signed) and not is_replaced(signed)
         ]
         latest_s: dict[Digest, int] = {}
         for note in sorted(wanted, key=lambda note: (note.at_s, note.number)):

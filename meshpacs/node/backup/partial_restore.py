@@ -91,13 +91,15 @@ class StudyRestore(Mutable):
 
         If a user has `named` the study, deleted and damaged images are restored, too.
         """
-        archive, result, decisions = self.archive, self.result, self.decisions()
+        archive = self.archive
+        result = self.result
+        decisions = self.decisions()
         archive.compare_study(study.uid)  # the index outlives a lost disk of images
         unreadable = archive.unreadable.all()
         lacking = [
-            each
-            for each in study.images.values()
-            if not self._has(each, verify=named or object_id(each.instance.name) in unreadable)
+            image
+            for image in study.images.values()
+            if not self._has(image, verify=named or object_id(image.instance.name) in unreadable)
         ]
         result.present += len(study.images) - len(lacking)
         for origin, (version, signed) in study.manifests.items():
@@ -106,7 +108,8 @@ class StudyRestore(Mutable):
         stored = archive.manifests(study.uid)
         study.add_manifests((origin, *manifest) for origin, manifest in stored.items())
         erased = decisions.erased(study)
-        wanted, left_out = [], Counter[str]()
+        wanted = []
+        left_out = Counter[str]()
         for image in lacking:
             if image.key in erased:
                 result.erased += 1
@@ -119,7 +122,7 @@ class StudyRestore(Mutable):
                 left_out[DELETED] += 1
             else:
                 wanted.append(image)
-        self.not_done += (NotDone(study.uid, *each, is_fault=False) for each in left_out.items())
+        self.not_done += (NotDone(study.uid, *item, is_fault=False) for item in left_out.items())
         return bool(wanted) and self._store(study, wanted)
 
     def _has(self, image: SavedImage, *, verify: bool) -> bool:
@@ -146,21 +149,23 @@ class StudyRestore(Mutable):
                 correction = correction._replace(published=1)
             self.archive.restore_correction(study.uid, correction)
         self.prepare(study)
-        files = {each.instance: self.backup.image_path(each.instance.name) for each in images}
+        files = {image.instance: self.backup.image_path(image.instance.name) for image in images}
         restored = self.archive.restore_instances(files, self.backup.open_image)
-        self.result.studies += bool(restored)
+        if restored:
+            self.result.studies += 1
         self.result.restored += len(restored)
-        self.result.bytes += sum(files[each].stat().st_size for each in restored)
-        for each in (each for each in images if each.instance not in restored):
-            if self._has(each, verify=True):
+        self.result.bytes += sum(files[instance].stat().st_size for instance in restored)
+        for image in (image for image in images if image.instance not in restored):
+            if self._has(image, verify=True):
                 self.result.present += 1
             else:
-                self._note_damaged(study.uid, each)
+                self._note_damaged(study.uid, image)
         return bool(restored)
 
     def hide(self, study_uid: str, image: SavedImage) -> bool:
         """Put an image among the archive's hidden ones; False if it is damaged."""
-        name, prefix = image.instance.name, OWN if image.instance.own else FETCHED
+        name = image.instance.name
+        prefix = OWN if image.instance.own else FETCHED
         usual = f"{self.decisions().digest(study_uid).hex()}/{prefix}{name.file}"
         folder = self.archive.hidden.folder
         target = folder / (image.hidden or usual)
@@ -191,7 +196,8 @@ class StudyRestore(Mutable):
 
 def restore_retained(catalog: Catalog, restore: StudyRestore) -> None:
     """Add to a restored home the images that its archive had hidden or lost."""
-    hidden, result = 0, restore.result
+    hidden = 0
+    result = restore.result
     for uid in catalog.study_uids(only_retained=True):
         study = catalog.study(uid)
         for key, image in list(study.images.items()):
@@ -261,8 +267,10 @@ class Backups(Component):
     async def _restore_study(
         self, restore: StudyRestore, study: SavedStudy, *, named: bool
     ) -> None:
-        digest, store = self._exchange.store.digest(study.uid), self._exchange.store
-        erasures, hidden = store.table.notes.erasures(digest), restore.result.hidden
+        digest = self._exchange.store.digest(study.uid)
+        store = self._exchange.store
+        erasures = store.table.notes.erasures(digest)
+        hidden = restore.result.hidden
         if await self._context.executor.write(partial(restore.run, study, named=named)):
             self._audit.note(Event.CHANGED, study.uid, detail="restored from a backup")
             await self._context.events.restored.tell(study.uid)

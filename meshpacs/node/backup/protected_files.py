@@ -78,7 +78,8 @@ def keep_good_copies(
         row = home_file(name)
         if row is None or not row.is_protected:
             continue
-        old, new = previous.files.get(name), files.get(name)
+        old = previous.files.get(name)
+        new = files.get(name)
         is_good = new is not None and _is_readable(row, backup, new)
         if is_good and old in (None, new):
             continue

@@ -167,7 +167,8 @@ class Review(Mutable):
             (key, study.images.get(key) or _described(self.backup, *files[key])) for key in files
         )
         study.images = {key: image for key, image in known if image is not None}
-        erased, is_held = self.decisions.erased(study), self.decisions.is_held(uid)
+        erased = self.decisions.erased(study)
+        is_held = self.decisions.is_held(uid)
         for key, before in list(study.images.items()):
             name, path = files[key]
             image = self._updated(before, name, is_erased=key in erased)
@@ -179,7 +180,8 @@ class Review(Mutable):
             is_missing = image.state is catalog.ImageState.MISSING
             if is_missing and not self._is_replaced(image):
                 self.missing.append(MissingImage(uid, name.fetched))
-            self.recoverable += image.state is catalog.ImageState.DELETED
+            if image.state is catalog.ImageState.DELETED:
+                self.recoverable += 1
             if not is_missing and path != self.backup.removed_path(name):
                 self.moves[path] = self.backup.removed_path(name)
         return study
@@ -219,7 +221,8 @@ class Review(Mutable):
         return bool(self._row(f"SELECT 1 FROM {table}", key)) and not is_lost  # noqa: S608
 
     def _has_expired(self, study: catalog.SavedStudy, image: catalog.SavedImage) -> bool:
-        uid, passed_s = study.uid, self.now_s - image.since_s
+        uid = study.uid
+        passed_s = self.now_s - image.since_s
         if image.state is catalog.ImageState.DELETED:
             return passed_s >= RECOVERABLE_S
         if image.state is not catalog.ImageState.ERASED:
@@ -227,9 +230,12 @@ class Review(Mutable):
         # A node that has lost its disk signs the same receipt, but has not recorded a deletion.
         notes = self.decisions.notes
         erasures = notes.erasures(self.decisions.digest(uid))
-        if any(notes.state(each) is ErasureState.WAITING for each in erasures):
+        if any(notes.state(erasure) is ErasureState.WAITING for erasure in erasures):
             return False
-        if any(e.note.act == Act.WITHDRAW and e.note.number > time.time() for e in erasures):
+        if any(
+            erasure.note.act == Act.WITHDRAW and erasure.note.number > time.time()
+            for erasure in erasures
+        ):
             return False  # their retention period has not ended
         is_final = self._is_final(erasures, study, image)
         period_s = RECOVERABLE_S if self.decisions.is_only_restricted(uid) else STOPPABLE_S
@@ -243,7 +249,8 @@ class Review(Mutable):
         It is if every origin has no erasure left to carry out here, owns only other images, or has
         had this image erased by an earlier erasure.
         """
-        node, sop_uid = self.decisions.node, image.instance.sop_uid
+        node = self.decisions.node
+        sop_uid = image.instance.sop_uid
         names = {part_name(sop_uid), part_name(sop_uid, image.key[0])}
 
         def covers(note: StudyNote) -> bool:
@@ -251,16 +258,16 @@ class Review(Mutable):
                 return not names.isdisjoint(parts)
             return image.instance.arrived_us < note.at_s * SECOND
 
-        carried_out = [each for each in erasures if self._was_carried_out(each)]
-        pending = {origin_of(each.note) for each in erasures if each not in carried_out}
+        carried_out = [erasure for erasure in erasures if self._was_carried_out(erasure)]
+        pending = {origin_of(erasure.note) for erasure in erasures if erasure not in carried_out}
         if not carried_out:
             return not pending
-        done = {origin_of(each.note) for each in carried_out if covers(each.note)}
+        done = {origin_of(erasure.note) for erasure in carried_out if covers(erasure.note)}
         if image.instance.name.fetched:
             done.add(node)
         for origin in pending.intersection(study.manifests) - {node}:
             manifests = study.decoded_manifests()
-            owned = (s for each in manifests for s in shares(each) if s.origin == origin)
+            owned = (s for manifest in manifests for s in shares(manifest) if s.origin == origin)
             entries = (entry for share in owned for entry in share.entries)
             if all(entry.sop_uid != sop_uid for entry in entries):  # it owns other images
                 done.add(origin)
@@ -268,7 +275,8 @@ class Review(Mutable):
 
     def _was_carried_out(self, erasure: SignedNote) -> bool:
         """Whether this node has deleted what an erasure covers."""
-        notes, node = self.decisions.notes, self.decisions.node
+        notes = self.decisions.notes
+        node = self.decisions.node
         if (receipt := notes.receipt(erasure, node)) is None:
             return False
         if receipt.note.act == Act.DELETED:
@@ -276,7 +284,7 @@ class Review(Mutable):
         # The newest receipt says "hidden" again while other images of the study are.
         if erasure.batch:  # its earlier receipts are not kept
             return erasure.note.at_s + STOPPABLE_S <= time.time()
-        return any(each.note.by == node for each in notes.about(erasure.digest, Act.DELETED))
+        return any(receipt.note.by == node for receipt in notes.about(erasure.digest, Act.DELETED))
 
 
 def _described(backup: BackupFolder, name: BlobName, path: Path) -> catalog.SavedImage | None:

@@ -87,7 +87,8 @@ def check(
     backup = BackupFolder.open(folder.absolute(), home, key)
     record = backup.complete_record()
     damaged_files = _damaged_files(backup, record)
-    store, damaged = backup.images(create=False), list[BlobName]()
+    store = backup.images(create=False)
+    damaged = list[BlobName]()
     with ExitStack() as stack:
         with disk.disk_faults(backup.folder):
             if backup.coding.key and home and home.has_node:
@@ -97,7 +98,8 @@ def check(
                 temporary = Path(stack.enter_context(TemporaryDirectory()))
                 stack.enter_context(backup.working_in(temporary / "work"))
             index = stack.enter_context(_index(backup, record, damaged_files))
-            retained, read = {*_retained(backup, record)}, 0
+            retained = {*_retained(backup, record)}
+            read = 0
             listed = (name for name in _names(store, index, record) if name not in retained)
             for read, name in enumerate(chain(listed, retained), 1):
                 if not backup.has_intact(name):
@@ -307,7 +309,9 @@ def _not_done(
     if index is None:
         return [NotDone("", DAMAGED, len(damaged))]
     named = {*damaged}
-    in_bucket = sum(is_in_bucket(index, e) for e in lacking(store, index) if e not in named)
+    in_bucket = sum(
+        is_in_bucket(index, name) for name in lacking(store, index) if name not in named
+    )
     rows = [not_done(index, object_id(name), DAMAGED) for name in named]
     return [*rows, NotDone("", "Only in the S3 bucket.", in_bucket, is_fault=False)]
 
@@ -392,7 +396,8 @@ def _copy_images(
             "Mount a larger disk there.",
         ).format(size=size // MIB, folder=target.folder, room=(free + present) // MIB)
     damaged: dict[BlobName, MeshError] = {}
-    source, done = backup.images(create=False), 0
+    source = backup.images(create=False)
+    done = 0
     retained = {*_retained(backup, record)}  # restored later, as they need more than their files
     names = (
         name

@@ -41,8 +41,11 @@ LOOK_S = 0.2
 CONTACT_S = 30.0
 """Seconds until the members are asked again."""
 
-FIRST_ANSWER_S, ANSWER_S = 4.0, 1.0
-"""Seconds that a request waits for the first member's notes, or else for those of the others."""
+FIRST_ANSWER_S = 4.0
+"""Seconds that a request waits for the first member's notes."""
+
+ANSWER_S = 1.0
+"""Seconds that a request waits for further members' notes."""
 
 
 class AwaitsNotes(Unavailable):
@@ -71,7 +74,8 @@ class RestoredHome(Component):
         self._heard = JsonFile(self._context.home.heard_since_restore, HeardMembers)
         self._awaits_first = self._context.home.restored.exists()
         self._awaits_all = self._heard.path.exists()
-        self._writing, self._loop = Lock(), trio.lowlevel.current_trio_token()
+        self._writing = Lock()
+        self._loop = trio.lowlevel.current_trio_token()
         self._contact_s = trio.current_time()
         self.worker = Worker("restored_home", self._catch_up, UNTIL_WOKEN)
 
@@ -98,7 +102,11 @@ class RestoredHome(Component):
     def _awaited(self) -> set[NodeId]:
         """The unheard members, except those whose clean stop another member has vouched for."""
         is_informed = bool(self._heard.now.members)
-        return {e for e in self._unheard() if not (is_informed and self._is_stop_believed(e))}
+        return {
+            member
+            for member in self._unheard()
+            if not (is_informed and self._is_stop_believed(member))
+        }
 
     async def _catch_up(self) -> float | None:
         """Note who has answered, and ask the others again. Returns the next pause in seconds."""

@@ -103,7 +103,8 @@ class BackupSchedule:
         if not self._folder:
             raise LocalFault("No folder for backups is set.", "Set backup.folder in config.toml.")
         if self.progress is None:
-            self.progress, self._anew = (0, 0), new
+            self.progress = (0, 0)
+            self._anew = new
             self._is_asked = True
             self.worker.wake()
 
@@ -117,15 +118,19 @@ class BackupSchedule:
                 await self._note_outcome(None)
         except Exception as error:  # the page shows it, and it delays the next attempt
             fault = fault_of(error)
-            what, mend = to_stored(fault.what), to_stored(fault.mend)
+            what = to_stored(fault.what)
+            mend = to_stored(fault.mend)
             with trio.CancelScope(shield=True):
                 await self._note_outcome(Failure(folder, wall_us(), what=what, mend=mend))
             raise
         finally:
-            self._is_asked, self._anew, self.progress = False, False, None
+            self._is_asked = False
+            self._anew = False
+            self.progress = None
 
     async def _note_outcome(self, failure: Failure | None) -> None:
-        self._failure, self._has_tried = failure, True
+        self._failure = failure
+        self._has_tried = True
         if failure != self._file.now.failure:
             with logged("backup_failure_not_written"):  # the home's disk may be the cause
                 await trio.to_thread.run_sync(self._file.write, _Stored(failure))
@@ -160,7 +165,7 @@ class BackupSchedule:
         done = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
         log.info("backup_made", images=done.record.images, copied=done.copied)
         if kept := done.faults():
-            raise MeshError(joined(*(each.what for each in kept)), kept[0].mend)
+            raise MeshError(joined(*(fault.what for fault in kept)), kept[0].mend)
         if studies := {*done.unreadable, *(image.study_uid for image in done.missing)}:
             count = counted(len(studies), "study", "studies")
             raise MeshError(

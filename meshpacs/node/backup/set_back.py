@@ -39,16 +39,15 @@ class SetBack(Component):
     _restored_home: RestoredHome
 
     def __post_init__(self) -> None:
-        self._file, self._store = (
-            JsonFile(self._context.home.set_back, _Period),
-            self._exchange.store,
-        )
+        self._file = JsonFile(self._context.home.set_back, _Period)
+        self._store = self._exchange.store
         self._compared_at_start_s = self._last_compared_s(self._store.now_s)
         self._exchange.on_own_note = self._note_returned
 
     async def start(self) -> None:
         """Expect the own notes back if a restore or a damaged file explains their absence."""
-        home, period = self._context.home, self._file.now
+        home = self._context.home
+        period = self._file.now
         if self._store.is_new or home.restored.exists():
             period = replace(period, until_s=self._store.now_s)
         if home.restored.exists() or home.heard_since_restore.exists():
@@ -63,7 +62,7 @@ class SetBack(Component):
 
     def _last_compared_s(self, before_s: int) -> int:
         times = map(self._store.table.compared_s, self._context.other_archives())
-        return max((each for each in times if each <= before_s), default=0)
+        return max((at_s for at_s in times if at_s <= before_s), default=0)
 
     def _note_returned(self, signed_s: int) -> None:
         """Record the lost period durably, before the note is stored. Runs in a worker thread."""

@@ -107,7 +107,7 @@ class HealthChecks:
 
 def staff_work_level(since_us: Iterable[Micros], now_us: Micros) -> Health:
     """The level of items that have waited for staff since these times: at first only a notice."""
-    is_overdue = any(abs(now_us - each) > STAFF_GRACE_US for each in since_us)
+    is_overdue = any(abs(now_us - at_us) > STAFF_GRACE_US for at_us in since_us)
     return Health.DEGRADED if is_overdue else Health.FINE
 
 
@@ -126,5 +126,6 @@ def day_of(unix_us: Micros) -> str:
 
 def time_of(unix_us: Micros, now_us: Micros) -> str:
     """The hour and minute of a time, with its day if that is not today."""
-    day, minute = day_of(unix_us), time.strftime("%H:%M", time.localtime(unix_us // 1_000_000))
+    day = day_of(unix_us)
+    minute = time.strftime("%H:%M", time.localtime(unix_us // 1_000_000))
     return minute if day == day_of(now_us) else joined(day, minute, by=", ")

@@ -570,7 +570,7 @@ def shown_value(key: str, value: Value) -> Value:
 
 def see_example(key: str) -> str:
     """The remedy for an invalid value of this key."""
-    setting = next(each for each in SETTINGS.values() if each.key == key)
+    setting = next(setting for setting in SETTINGS.values() if setting.key == key)
     table = f"[{setting.table}] " if setting.table else ""
     return phrase(
         "Example: `{table}{name} = {example}`.",

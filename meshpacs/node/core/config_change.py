@@ -103,7 +103,8 @@ def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
     Raises:
         LocalFault: the key is unknown, or the text is not of its type or is ambiguous.
     """
-    field, text = config_file.field_of(key, "config.toml"), text.strip()
+    field = config_file.field_of(key, "config.toml")
+    text = text.strip()
     default = getattr(DEFAULTS, field)
     kind = SETTINGS[field].kind
     with naming_key("config.toml", key):
@@ -177,9 +178,9 @@ def _with_value(text: str, key: str, value: Value) -> str:
     lines = text.removesuffix("\n").split("\n")
     statements = list(_statements(lines))
     setting = SETTINGS[config_file.field_of(key, "")]
-    if old := next((each for each in statements if each.key == key), None):
+    if old := next((statement for statement in statements if statement.key == key), None):
         name, _, written = "\n".join(lines[old.start : old.end]).partition("=")
-        comments = [each["comment"] for each in _TOKEN.finditer(written) if each["comment"]]
+        comments = [token["comment"] for token in _TOKEN.finditer(written) if token["comment"]]
         # Comments between the lines of a list move above it.
         after = comments.pop() if comments and written.endswith(comments[-1]) else ""
         lines[old.start : old.end] = [
@@ -188,21 +189,28 @@ def _with_value(text: str, key: str, value: Value) -> str:
         ]
         return "\n".join(lines) + "\n"
     new = config_file.setting_lines(setting, value)
-    dotted = [e for e in statements if not e.table and e.key.startswith(f"{setting.table}.")]
-    in_table = [each for each in statements if each.table == setting.table]
+    dotted = [
+        statement
+        for statement in statements
+        if not statement.table and statement.key.startswith(f"{setting.table}.")
+    ]
+    in_table = [statement for statement in statements if statement.table == setting.table]
     if dotted:
-        at, new[-1] = dotted[-1].end, f"{setting.table}.{new[-1]}"
+        at = dotted[-1].end
+        new[-1] = f"{setting.table}.{new[-1]}"
     elif in_table or not setting.table:
         at = in_table[-1].end if in_table else 0
     else:
-        at, new = len(lines), ["", f"[{setting.table}]", *new]
+        at = len(lines)
+        new = ["", f"[{setting.table}]", *new]
     lines[at:at] = new
     return "\n".join(lines) + "\n"
 
 
 def _statements(lines: list[str]) -> Iterator[_Statement]:
     """The statements of a TOML text. Each ends with the first line that makes it valid."""
-    table, start = "", 0
+    table = ""
+    start = 0
     for end in range(1, len(lines) + 1):
         try:
             tree: Any = tomllib.loads("\n".join(lines[start:end]))

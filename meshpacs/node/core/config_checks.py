@@ -145,7 +145,8 @@ def _check_range(file: str, field: str, value: float, lowest: float, highest: fl
 
 
 def _check_kind(file: str, setting: Setting, texts: tuple[str, ...]) -> None:
-    kind, key = setting.kind, setting.key
+    kind = setting.kind
+    key = setting.key
     for text in texts if kind == "networks" else ():
         try:
             ip_network(text, strict=False)

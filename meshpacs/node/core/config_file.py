@@ -132,7 +132,8 @@ def _explained(message: str, file: str) -> LocalFault:
         return LocalFault(
             "{file}: the key name is missing.", 'Add name = "…", the clinic\'s name.'
         ).format(file=file)
-    what, key = in_toml_terms(found["what"]), SETTINGS[found["field"]].key
+    what = in_toml_terms(found["what"])
+    key = SETTINGS[found["field"]].key
     if what.startswith("Invalid enum value"):
         kind = get_type_hints(Config)[found["field"]]
         choices = ", ".join(get_args(kind) or kind)

@@ -92,7 +92,9 @@ class NodeContext(Mutable):
         """The other members that have an archive."""
         members = self.roster.members().values()
         return [
-            each.node for each in members if each.role is Role.MEMBER and each.node != self.node
+            member.node
+            for member in members
+            if member.role is Role.MEMBER and member.node != self.node
         ]
 
     def outdated_members(self) -> set[NodeId]:
@@ -106,7 +108,8 @@ class NodeContext(Mutable):
 
     def issuers(self) -> dict[NodeId, str]:
         """Each member's Issuer of Patient ID. A clinic that rejoins keeps its old node's issuer."""
-        issuers, members = self.roster.issuers, self.roster.members()
+        issuers = self.roster.issuers
+        members = self.roster.members()
         return {node: issuer for node, issuer in issuers.items() if issuer and node in members}
 
     def name_of(self, node: bytes) -> str:
@@ -128,7 +131,8 @@ class NodeContext(Mutable):
         past and a current member share a name, only the past member gets its id: both may be the
         same clinic.
         """
-        chosen, duplicates = self.chosen_names(), self.duplicate_names()
+        chosen = self.chosen_names()
+        duplicates = self.duplicate_names()
         taken = {folded_name(chosen[node]) for node in self.roster.members() if node in chosen}
         past = chosen.keys() - self.roster.members().keys()
         return {
@@ -161,10 +165,12 @@ class NodeContext(Mutable):
 
     def own_allowed_holders(self) -> tuple[NodeId, ...]:
         """This node, and the members that may keep copies of its studies; empty if all may."""
-        config, entries = self.config.config, self.config.config.copies_members
+        config = self.config.config
+        entries = self.config.config.copies_members
         if "*" in entries and not config.limits_readers:
             return ()
-        others, lists = self.other_archives(), self.own_reader_lists()
+        others = self.other_archives()
+        lists = self.own_reader_lists()
         listed = [node for node in others if "*" in entries or self.is_listed(node, entries)]
         listed = [node for node in listed if not self._is_shut_out(node, lists)]
         if "*" in entries and listed == others:
@@ -176,12 +182,15 @@ class NodeContext(Mutable):
 
         A member stays blocked if it takes another name, or the name of another member.
         """
-        config, own = self.config.config, self.roster.members().get(self.node)
+        config = self.config.config
+        own = self.roster.members().get(self.node)
         if not config.limits_readers or (own is not None and not own.answers):
             return (), ()
-        others, browse = sorted(self.other_archives()), config.readers_browse
+        others = sorted(self.other_archives())
+        browse = config.readers_browse
         browsers = (self.node, *(node for node in others if self.is_listed(node, browse)))
-        entries, names = {*map(folded_name, config.readers_blocked)}, self.chosen_names()
+        entries = {*map(folded_name, config.readers_blocked)}
+        names = self.chosen_names()
         labels = {node: {node.hex(), folded_name(name)} for node, name in names.items()}
         blocked = {node for node in others if labels[node] & entries}
         if entries.difference(*labels.values()):

@@ -21,8 +21,12 @@ def needs_choice(config: Config) -> bool:
 
 def possible_holders(roster: Roster, own: NodeId) -> dict[NodeId, str]:
     """The names of the other members that have an archive, sorted."""
-    members = sorted(roster.members().values(), key=lambda each: folded_name(each.name))
-    return {e.node: e.name for e in members if e.role is Role.MEMBER and e.node != own}
+    members = sorted(roster.members().values(), key=lambda member: folded_name(member.name))
+    return {
+        member.node: member.name
+        for member in members
+        if member.role is Role.MEMBER and member.node != own
+    }
 
 
 def read_holders(

@@ -377,7 +377,8 @@ def found(
     with home.lock():
         home.require_no_node()
         config = _with_browsing(config, separate)
-        identity, founder = _stored_or_new_identity(home), _founder_key(home, key_file)
+        identity = _stored_or_new_identity(home)
+        founder = _founder_key(home, key_file)
         mesh, genesis = founder_chains.found(founder, mesh_name, secrets.token_bytes(32))
         roster = Roster(mesh)
         roster.merge([genesis])
@@ -573,7 +574,7 @@ async def _dial(invite: Invite, identity: Identity, config: Config) -> Link:
     try:
         return await dial_invite(invite, identity, __version__, [search] if searched else ())
     except Unavailable as error:
-        if any(is_private(parse_address(each)[0]) for each in invite.addresses):
+        if any(is_private(parse_address(address)[0]) for address in invite.addresses):
             raise Unavailable(error.what, joined(error.mend, ELSEWHERE)) from error
         raise
 

@@ -58,7 +58,8 @@ class MemberRequests:
     async def accept(self, link: Link) -> None:
         """Serve a link that a member has dialled, until it ends."""
         await self.started.wait()
-        opener, peer = None, link.peer
+        opener = None
+        peer = link.peer
         try:
             if self._openers and link.purpose in (LinkPurpose.BULK, LinkPurpose.COPIES):
                 with trio.move_on_after(COPY_STALL_S) as waiting:

@@ -57,9 +57,11 @@ def _interface_addresses() -> tuple[str, ...]:
 
     found: list[ipaddress.IPv4Address] = []
     with suppress(OSError):
-        listed = (each.ip for adapter in ifaddr.get_adapters() for each in adapter.ips)
-        found = [ipaddress.IPv4Address(each) for each in listed if isinstance(each, str)]
-    return tuple(str(each) for each in found if not (each.is_loopback or each.is_link_local))
+        listed = (address.ip for adapter in ifaddr.get_adapters() for address in adapter.ips)
+        found = [ipaddress.IPv4Address(address) for address in listed if isinstance(address, str)]
+    return tuple(
+        str(address) for address in found if not (address.is_loopback or address.is_link_local)
+    )
 
 
 def advertised(listening: Sequence[str], configured: Sequence[str]) -> tuple[str, ...]:

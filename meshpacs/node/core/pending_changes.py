@@ -41,7 +41,8 @@ def record_change(
     home: Path, detail: str, before: Collection[str] = (), after: Collection[str] = ()
 ) -> None:
     """Record durably what the acting user has changed, with the credentials before and after it."""
-    removed, added = tuple(sorted({*before} - {*after})), tuple(sorted({*after} - {*before}))
+    removed = tuple(sorted({*before} - {*after}))
+    added = tuple(sorted({*after} - {*before}))
     if not (detail or removed or added):
         return
     change = PendingChange(wall_us(), acting_user(), detail, removed, added)
@@ -58,7 +59,7 @@ def pending_changes(home: Path) -> tuple[PendingChange, ...]:
 def forget_changes(home: Path, done: Collection[PendingChange]) -> None:
     """Remove changes that are in the audit log."""
     with _file(home).locked() as document:
-        if rest := tuple(each for each in document.changes if each not in done):
+        if rest := tuple(change for change in document.changes if change not in done):
             _file(home).write(_Document(rest))
         else:
             remove_file(_file(home).path, missing_ok=True)

@@ -57,7 +57,8 @@ def keep_recent(
     is_news = name not in OF_USERS or (acting_user().name and event.get("fetched") != 0)
     if name in SHOWN and is_news:
         fields = {key: _plain(value) for key, value in event.items() if key not in NOT_KEPT}
-        at_us, user = wall_us(), str(_plain(acting_user().name))
+        at_us = wall_us()
+        user = str(_plain(acting_user().name))
         _events.append(RecentEvent(next(_numbers), name, at_us, fields, user))
     return event
 

@@ -83,8 +83,14 @@ class Routes(list[Route]):
 
         def register(handler: Handler) -> None:
             parameters = inspect.signature(handler).parameters.values()
-            keys = [each for each in parameters if each.kind is each.KEYWORD_ONLY]
-            parts = {each.name: each.annotation for each in parameters if each not in keys}
+            keys = [
+                parameter for parameter in parameters if parameter.kind is parameter.KEYWORD_ONLY
+            ]
+            parts = {
+                parameter.name: parameter.annotation
+                for parameter in parameters
+                if parameter not in keys
+            }
             method, path = route.split()
             self.append(Route(method, path, handler, parts, keys, last_event, upload))
 

@@ -36,7 +36,7 @@ class SeenStates:
 
     def remove(self, study_uid: str, outdated: Container[HeldState]) -> None:
         known = self.of(study_uid)
-        if (left := tuple(each for each in known if each not in outdated)) != known:
+        if (left := tuple(state for state in known if state not in outdated)) != known:
             self._store(study_uid, left)
 
     def _store(self, study_uid: str, states: tuple[HeldState, ...]) -> None:

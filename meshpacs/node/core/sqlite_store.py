@@ -61,7 +61,8 @@ class SqliteStore:
         if self._connection is None:
             con, self._was_damaged = open_sqlite(self._path, self.schema, check=self._is_checked)
             con.executescript(self._pragmas)
-            self._connection, self.exists = con, True
+            self._connection = con
+            self.exists = True
         return self._connection
 
     async def close(self) -> None:

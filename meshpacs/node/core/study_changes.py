@@ -50,14 +50,15 @@ class StudyChanges(Component):
 
         Do not call it during a poll.
         """
-        self.position, self._seen = position, -1
+        self.position = position
+        self._seen = -1
 
     async def peek(self, most: int) -> Changed:
         """The next changed studies, without applying them."""
         if not most or not self.are_pending:
             return {}
         read = partial(self._executor.archive.changed_studies, self.position, most)
-        return {each.study_uid: each.position for each in await self._executor.read(read)}
+        return {change.study_uid: change.position for change in await self._executor.read(read)}
 
     async def poll(self, most: int | None = None) -> int:
         """Apply the changes since the last poll, or only the first `most`. Returns their number.
@@ -67,14 +68,16 @@ class StudyChanges(Component):
         open may commit after it.
         """
         async with self._polling:
-            count, (_, ended) = 0, self._executor.archive.transactions
+            count = 0
+            (_, ended) = self._executor.archive.transactions
             while True:
                 wanted = self._batch if most is None else min(self._batch, most - count)
                 changed = await self.peek(wanted)
                 await self._apply(changed)
                 self.position = max(changed.values(), default=self.position)
                 count += len(changed)
-                if len(changed) < wanted:  # until an empty batch, an import would keep this going
+                # Stop at a short batch: during an import, an empty one may never come.
+                if len(changed) < wanted:
                     self._seen = ended
                     return count
                 if count == most:

@@ -51,7 +51,8 @@ def from_json(kind: type[View], document: object) -> View:
 
 
 def _from_json(kind: Any, value: Any) -> Any:
-    kind, parts = getattr(kind, "__supertype__", kind), get_args(kind)
+    parts = get_args(kind)
+    kind = getattr(kind, "__supertype__", kind)
     if value is None or get_origin(kind) is Literal:
         return value
     if type(None) in parts:

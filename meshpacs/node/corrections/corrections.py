@@ -63,7 +63,8 @@ class Corrections:
         self._store = exchange.store
         self._exchange = exchange
         self._holds = holds
-        self._publishing, self._applying = trio.Lock(), trio.Lock()
+        self._publishing = trio.Lock()
+        self._applying = trio.Lock()
         self._due_s = -math.inf
         """When the notes are next applied.
 
@@ -97,7 +98,9 @@ class Corrections:
         await self._changes.poll()
 
     async def _apply_to(self, study_uids: Changed) -> None:
-        archive, executor, store = self._context.archive, self._context.executor, self._store
+        archive = self._context.archive
+        executor = self._context.executor
+        store = self._store
         for study_uid in sorted(study_uids):
             if store.table.notes.about(store.digest(study_uid), Act.CORRECT):
                 await executor.write(self._use_notes_about, study_uid)
@@ -111,7 +114,8 @@ class Corrections:
             await self._publish_all()
 
     async def _publish_all(self) -> None:
-        executor, archive = self._context.executor, self._context.archive
+        executor = self._context.executor
+        archive = self._context.archive
         while await executor.write(archive.correct_resent_studies):
             pass
         for study_uid, at_us in await executor.read(archive.unpublished_corrections):
@@ -124,8 +128,10 @@ class Corrections:
 
         Returns False if a part of it is too long for a note.
         """
-        archive, store = self._context.archive, self._store
-        digest, whole = store.digest(study_uid), True
+        archive = self._context.archive
+        store = self._store
+        digest = store.digest(study_uid)
+        whole = True
         correction = await self._context.executor.read(archive.correction, study_uid)
         owners = await self._context.executor.read(self.ownership.remaining_owners, study_uid)
         signed = {rule: note for note, rule in _rules(store, study_uid, owners)}
@@ -159,7 +165,7 @@ class Corrections:
             by_node = self._is_ours(note)
             if rule not in correction and (by_node or self._context.is_founder):
                 await store.write(Act.END, note.digest, as_founder=not by_node)
-            elif own and all(rule.old != each.old for each in correction):
+            elif own and all(rule.old != other.old for other in correction):
                 await store.write(Act.END, note.digest)
         self._exchange.contact()
         return whole
@@ -172,11 +178,12 @@ class Corrections:
         `values_for` returns the new values for a corrected patient, or none. Instances that were
         added with that patient get them, too. Returns whether anything has changed.
         """
-        store, is_changed = self._store, False
+        store = self._store
+        is_changed = False
         async with self._publishing:
             rules = _rules(store, study_uid, [self._context.node])
             latest_s = max((signed.note.at_s for signed, _ in rules), default=0)
-            for signed, rule in (each for each in rules if self._is_ours(each[0])):
+            for signed, rule in (rule for rule in rules if self._is_ours(rule[0])):
                 if not (values := values_for({**rule.old_values, **rule.values})):
                     continue
                 new = merged(rule.new, text_values(values))
@@ -195,14 +202,16 @@ class Corrections:
 
     def _use_notes(self) -> None:
         """Apply the correction notes of all studies in the archive. Runs in a worker thread."""
-        archive, store = self._context.archive, self._store
+        archive = self._context.archive
+        store = self._store
         corrected = {signed.note.about for signed in store.table.notes.all(Act.CORRECT)}
         for study_uid in archive.study_uids() if corrected else ():
             if store.digest(study_uid) in corrected:
                 self._use_notes_about(study_uid)
 
     def _use_notes_about(self, study_uid: str) -> None:
-        archive, node = self._context.archive, self._context.node
+        archive = self._context.archive
+        node = self._context.node
         origins = self.ownership.listed_origins(study_uid)
         if origins:
             self._without_manifests.discard(study_uid)
@@ -258,7 +267,8 @@ class Corrections:
         if not owners or self.ownership.owns(study_uid):
             return
         if any(
-            e.study_uid == study_uid and e.differences for e in self._context.archive.versions()
+            version.study_uid == study_uid and version.differences
+            for version in self._context.archive.versions()
         ):
             raise LocalFault("The study {uid} is owned by {owners}.", "Ask one of them.").format(
                 uid=study_uid, owners=", ".join(map(self._context.name_of, owners))
@@ -268,7 +278,7 @@ class Corrections:
         """The rules of all published corrections of a study, even ended ones, the oldest first."""
         store = self._store
         notes = store.table.notes.about(store.digest(study_uid), Act.CORRECT)
-        rules = (read_rule(store.unseal(study_uid, each.note.sealed) or b"") for each in notes)
+        rules = (read_rule(store.unseal(study_uid, signed.note.sealed) or b"") for signed in notes)
         return tuple(sorted(filter(None, rules), key=lambda rule: rule.at_s))
 
     def check_can_withdraw(self, study_uid: str) -> None:
@@ -311,10 +321,11 @@ def use_notes(
     For worker threads. The corrections of their predecessors count, too: a successor may have
     imported the files again.
     """
-    notes, digest = store.table.notes, store.digest(study_uid)
+    notes = store.table.notes
+    digest = store.digest(study_uid)
     if not notes.about(digest, Act.CORRECT):
         return False
-    owners = {ownership.owner_of(each) for each in (node, *origins)}
+    owners = {ownership.owner_of(origin) for origin in (node, *origins)}
     # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
     unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
     valid = [
@@ -323,7 +334,7 @@ def use_notes(
         if unknown or signed.by_founder or ownership.owner_of(NodeId(signed.note.by)) in owners
     ]
     correction: dict[bytes, Rule] = {}
-    valid.sort(reverse=True, key=lambda each: each[:3])  # the newest first
+    valid.sort(reverse=True, key=lambda entry: entry[:3])  # the newest first
     for *_, rule in valid:
         correction.setdefault(rule.old, rule)
     came_from = valid[0][3] if valid else ""
@@ -340,7 +351,8 @@ def _rules(
 
     A correction that one of the study's owners has ended is left out, too.
     """
-    found, notes = [], store.table.notes
+    found = []
+    notes = store.table.notes
     for signed in notes.about(store.digest(study_uid), Act.CORRECT):
         content = store.unseal(study_uid, signed.note.sealed)
         rule = None if content is None else read_rule(content)
@@ -380,22 +392,23 @@ def _origin(came_from: str, members: Mapping[str, str]) -> str:
 def difference_views(differences: Iterable[Difference]) -> tuple[DifferenceView, ...]:
     """Differences with the names of their attributes."""
     views = []
-    for each in differences:
-        known = attribute_by_tag(each.tag)
+    for difference in differences:
+        known = attribute_by_tag(difference.tag)
         assert known is not None, "only attributes of the index are compared"
-        views.append(DifferenceView(known.keyword, _text(each.used), _text(each.other)))
+        views.append(DifferenceView(known.keyword, _text(difference.used), _text(difference.other)))
     return tuple(views)
 
 
 def _text(value: Value) -> str:
     """An attribute's value as text. For a sequence, this is the values of its items."""
     return "\\".join(
-        each if isinstance(each, str) else ", ".join(map(_text, each.values())) for each in value
+        item if isinstance(item, str) else ", ".join(map(_text, item.values())) for item in value
     )
 
 
 def _conflict_view(conflict: StoredConflict) -> ConflictView:
-    kept, aside = conflict.kept, conflict.aside
+    kept = conflict.kept
+    aside = conflict.aside
     return ConflictView(
         study_uid=conflict.study_uid,
         series_uid=conflict.series_uid,

@@ -16,14 +16,15 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
     """Sentences about the studies that a correction does not change."""
     if not view.studies:
         yield phrase("Nothing changes: the patient already has these values.")
-    if n := sum(each.taken_along for each in view.studies):
+    if n := sum(study.taken_along for study in view.studies):
         yield phrase(
             "Reports, attachments and images that were added since the correction change, too: "
             "{n}. Check that they are this patient's.",
             n=n,
         )
     for study in view.elsewhere:
-        names, uid = ", ".join(study.names), study.study_uid
+        names = ", ".join(study.names)
+        uid = study.study_uid
         yield phrase("Only {names} can correct the study {uid}.", names=names, uid=uid)
     if view.differing:
         yield phrase(
@@ -92,7 +93,7 @@ def entry_findings(entries: Sequence[str], examined: Sequence[str]) -> Iterator[
     yield from naming(
         "These worklist entries keep the surviving patient: {names}. If one is the other "
         "patient's, cancel it in the practice software, and order again.",
-        (each for each in entries if each not in examined),
+        (accession for accession in entries if accession not in examined),
     )
     yield from naming(
         "These examinations are already stored under the surviving patient: {names}. Correct one "

@@ -36,14 +36,15 @@ SEEK_S = 10.0, 24 * 3600.0
 
 def changed_values(old: tuple[StudyPatient, str], new: tuple[StudyPatient, str]) -> dict[int, str]:
     """The values that correct a patient and their sex. A name in capitals needs no correction."""
-    (before, old_sex), (after, new_sex) = old, new
+    (before, old_sex) = old
+    (after, new_sex) = new
     pairs = {
         attributes.PATIENT_ID: (before.number, after.number),
         attributes.ISSUER_OF_PATIENT_ID: (before.issuer, after.issuer),
         BIRTH_DATE: (before.birth_date, after.birth_date),
         SEX: (old_sex, new_sex),
     }
-    if len({each.patient_name.rstrip("^").casefold() for each in (before, after)}) > 1:
+    if len({patient.patient_name.rstrip("^").casefold() for patient in (before, after)}) > 1:
         pairs[attributes.PATIENT_NAME] = before.patient_name, after.patient_name
     return {tag: value for tag, (former, value) in pairs.items() if former != value}
 
@@ -53,9 +54,13 @@ async def entries_to_check(
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The accession numbers of the entries with these Patient IDs: all, and those with images."""
     entries = await trio.to_thread.run_sync(entry_files, context.home)
-    found = sorted((e.accession, e.study_uid) for e in entries if e.patient.number in numbers)
+    found = sorted(
+        (entry.accession, entry.study_uid) for entry in entries if entry.patient.number in numbers
+    )
     here = await context.executor.read(context.archive.study_patients, [uid for _, uid in found])
-    return tuple(each for each, _ in found), tuple(each for each, uid in found if uid in here)
+    return tuple(accession for accession, _ in found), tuple(
+        accession for accession, uid in found if uid in here
+    )
 
 
 class LinkedPatients(Component):
@@ -84,10 +89,14 @@ class LinkedPatients(Component):
         If its patient was merged into another, the earlier merges of third patients into it stay.
         """
         links = self._patients.links_with(patient_id)
-        noted = {each.linked_us for each in self._notes.changes()}
-        merges = {each for each in links if each.at_us in noted}
-        if survivors := {each.second for each in merges if each.first.number == patient_id.number}:
-            links -= {each for each in merges if survivors.isdisjoint((each.first, each.second))}
+        noted = {change.linked_us for change in self._notes.changes()}
+        merges = {link for link in links if link.at_us in noted}
+        if survivors := {
+            merge.second for merge in merges if merge.first.number == patient_id.number
+        }:
+            links -= {
+                merge for merge in merges if survivors.isdisjoint((merge.first, merge.second))
+            }
         return await self.take_back(links, by)
 
     async def take_back(self, links: Collection[PatientLink], by: str) -> UnlinkedView:
@@ -96,41 +105,47 @@ class LinkedPatients(Component):
         Raises:
             LocalFault: a study cannot be corrected. The links stay then.
         """
-        context, times = self._context, {each.at_us for each in links}
-        numbers = {each.first.number for each in links if each.is_merge}
+        context = self._context
+        times = {link.at_us for link in links}
+        numbers = {link.first.number for link in links if link.is_merge}
         here = await context.executor.read(context.archive.patient_studies, numbers)
         async with self._undoing:
-            merges = [each for each in self._notes.changes() if each.linked_us in times]
-            uids = {each.study_uid for each in merges} - {""} | {each.study_uid for each in here}
+            merges = [change for change in self._notes.changes() if change.linked_us in times]
+            uids = {merge.study_uid for merge in merges} - {""} | {
+                study.study_uid for study in here
+            }
             before = await self._decisions.sent_results(uids)
-            for each in merges:
-                await self._give_back(each, confirmed=False)
-            views = [v for e in merges[::-1] for v in await self._give_back(e, confirmed=True)]
-            removed = await self._patients.take_back(lambda each: each.at_us in times, by)
+            for merge in merges:
+                await self._give_back(merge, confirmed=False)
+            views = [
+                v for merge in merges[::-1] for v in await self._give_back(merge, confirmed=True)
+            ]
+            removed = await self._patients.take_back(lambda link: link.at_us in times, by)
         with logged("decisions_not_applied"):
             await self._decisions.reconcile(uids)
         after = await self._decisions.sent_results(uids)
-        back = {each.study_uid for each in views}
-        unmerged = {each.study_uid for each in here if not each.former}
-        survivors = {each.second.number for each in links if each.is_merge}
+        back = {view.study_uid for view in views}
+        unmerged = {study.study_uid for study in here if not study.former}
+        survivors = {link.second.number for link in links if link.is_merge}
         entries, examined = await entries_to_check(context, survivors)
         now = await context.executor.read(context.archive.study_patients, [*back])
         return UnlinkedView(
             removed=removed,
             studies=tuple(sorted(back)),
-            taken_along=sum(each.taken_along for each in views),
+            taken_along=sum(view.taken_along for view in views),
             studies_to_check=tuple(sorted(uids - back - unmerged)),
             results_withdrawn=after.withdrawals > before.withdrawals,
             entries_to_check=entries,
             entries_examined=examined,
-            patients={uid: describe_patients(each.records) for uid, each in now.items()},
+            patients={uid: describe_patients(study.records) for uid, study in now.items()},
         )
 
     async def _give_back(
         self, merge: ConfirmedChange, *, confirmed: bool
     ) -> list[CorrectedStudyView]:
         """Correct a study to its former patient, unless it is somebody else's by now."""
-        context, uid = self._context, merge.study_uid
+        context = self._context
+        uid = merge.study_uid
 
         def values_for(record: attributes.Record) -> dict[int, str]:
             present = patient_in(record)
@@ -159,14 +174,16 @@ class LinkedPatients(Component):
 
     async def reconcile(self, resolver: Resolver) -> None:
         """Follow corrections, undos, restores and erasures. Other stores rely on the result."""
-        links, notes, run = self._links, self._notes, trio.to_thread.run_sync
+        links = self._links
+        notes = self._notes
+        run = trio.to_thread.run_sync
         if notes.changes():
             await self._removals.sign_pending()  # the node may have stopped just after an unlink
         if not self._undoing.locked():  # the next study's correction still needs the link
             await notes.end(await run(self._taken_back))
         if gone := await run(self._removed):
             await self._patients.take_back(gone.__contains__, "")
-        merges = [link for each in notes.changes() if (link := each.link)]
+        merges = [link for change in notes.changes() if (link := change.link)]
         await self._patients.restore(self._lost(merges), same=True)
         rows = [
             (link, Subject("", patient, link.at_us / SECOND))
@@ -191,30 +208,30 @@ class LinkedPatients(Component):
         """The changes that have lost their link, or one of their studies."""
         changes = self._notes.changes()
         times = {
-            each.linked_us or each.at_us
-            for each in changes
-            if (each.link and self._is_removed(each.link)) or self._notes.is_undone(each)
+            change.linked_us or change.at_us
+            for change in changes
+            if (change.link and self._is_removed(change.link)) or self._notes.is_undone(change)
         }
-        return {each for each in changes if (each.linked_us or each.at_us) in times}
+        return {change for change in changes if (change.linked_us or change.at_us) in times}
 
     def _removed(self) -> set[PatientLink]:
         """The decisions in the file that a note has ended."""
-        ended = {each.linked_us for each in self._notes.changes(ended=True) if each.link}
+        ended = {change.linked_us for change in self._notes.changes(ended=True) if change.link}
         stored = *self._links.all(), *self._links.rejected()
-        return {each for each in stored if each.at_us in ended or self._is_removed(each)}
+        return {link for link in stored if link.at_us in ended or self._is_removed(link)}
 
     def _lost(self, noted: Collection[PatientLink]) -> list[PatientLink]:
         """The decisions that the file lacks, although nobody has removed them."""
-        stored = {each.at_us for each in (*self._links.all(), *self._links.rejected())}
-        return [each for each in noted if each.at_us not in stored and not self._is_removed(each)]
+        stored = {link.at_us for link in (*self._links.all(), *self._links.rejected())}
+        return [link for link in noted if link.at_us not in stored and not self._is_removed(link)]
 
     async def _restore_rejections(self) -> object:
         """Reject lost matches again, once their studies are found: only these have the names."""
-        for each in self._lost(self._notes.rejections()):
-            one, other = [await self._unmasked(patient) for patient in each.patients or ()]
+        for rejection in self._lost(self._notes.rejections()):
+            one, other = [await self._unmasked(patient) for patient in rejection.patients or ()]
             if one and other:
                 await self._removals.sign_pending()
-                named = replace(each, patients=(one, other))
+                named = replace(rejection, patients=(one, other))
                 await self._patients.restore(self._lost([named]), same=False)
         return RETRY if self._lost(self._notes.rejections()) else None
 

@@ -146,9 +146,10 @@ class SeriesMoves(Component):
                 "A move needs a part of one study, and another study.",
                 "Use --series or --instance, and --to-study.",
             )
-        archive, before = self._context.archive, self._patients(source)
+        archive = self._context.archive
+        before = self._patients(source)
         entries = part.select(source, archive.study_entries(source))
-        groups = archive.patients_of_instances([each.sop_uid for each in entries])
+        groups = archive.patients_of_instances([entry.sop_uid for entry in entries])
         moving = [record for record, _ in groups]
         is_new = target == new_study_for(source, part)
         if is_new and (len(before) == 1 or len(moving) > 1):
@@ -185,7 +186,7 @@ class SeriesMoves(Component):
                 "First: `meshpacs migrate --release-study {source}`.",
             ).format(source=source, target=target)
         same_person = not all(
-            compare_records(each, after[0], Ids.LINKED).is_other for each in before
+            compare_records(record, after[0], Ids.LINKED).is_other for record in before
         )
         if same_person and escapes(No.OPTED_OUT):
             raise LocalFault(
@@ -217,23 +218,27 @@ class SeriesMoves(Component):
 
     async def _copy(self, move: _Move, entries: Sequence[InstanceEntry]) -> None:
         """Store the rewritten instances durably."""
-        executor, archive = self._context.executor, self._context.archive
+        executor = self._context.executor
+        archive = self._context.archive
         codec = default_codec(self._context.config.config.default_charset)
         source = await self._gate.open(LocalUser(), move.source, None, or_part=True)
         target = await self._gate.open(LocalUser(), move.target, None)
         copies = {*map(move.new_uid, move.instances)}
         present = await executor.read(target.entries)
-        model = min(present or entries, key=lambda e: (e.sop_uid in copies, e.size_bytes))
+        model = min(
+            present or entries, key=lambda entry: (entry.sop_uid in copies, entry.size_bytes)
+        )
         data = await _data_set(target if present else source, model)
         study = await trio.to_thread.run_sync(study_values, data, model.transfer_syntax, codec)
         study = merged(study, text_values({STUDY_INSTANCE_UID: move.target}))
         if not present:  # a new study must not be found by the other patient's order
             rows = await executor.read(self._patients, source.uid)
-            if len({stripped_text(each, ACCESSION) for each in rows}) == 1:
+            if len({stripped_text(row, ACCESSION) for row in rows}) == 1:
                 study = merged(study, text_values({ACCESSION: ""}))
 
         def store(entry: InstanceEntry, data: bytes) -> None:
-            series_uid, sop_uid = move.new_uid(entry.series_uid), move.new_uid(entry.sop_uid)
+            series_uid = move.new_uid(entry.series_uid)
+            sop_uid = move.new_uid(entry.sop_uid)
             syntax = entry.transfer_syntax
             new = moved(data, syntax, study, (series_uid, sop_uid), move.at_us // SECOND, codec)
             announced = AnnouncedInstance(entry.sop_class, sop_uid, syntax)
@@ -252,13 +257,14 @@ class SeriesMoves(Component):
         Raises:
             LocalFault: there is none, or the originals are deleted by now.
         """
-        executor, archive = self._context.executor, self._context.archive
+        executor = self._context.executor
+        archive = self._context.archive
         async with self._moving:
             found = [
-                each
-                for each in await self._read()
-                if (each.source, each.target) == (source, target)
-                and all(part.has(series, uid) for uid, series in each.instances.items())
+                move
+                for move in await self._read()
+                if (move.source, move.target) == (source, target)
+                and all(part.has(series, uid) for uid, series in move.instances.items())
             ]
             if not found:
                 raise LocalFault(
@@ -288,7 +294,7 @@ class SeriesMoves(Component):
                 await self._save(move, None)
                 self._note(move, "move undone")
                 now = await executor.read(archive.study_patients, [source])
-                mixed = tuple(uid for uid, each in now.items() if len(each.records) > 1)
+                mixed = tuple(uid for uid, study in now.items() if len(study.records) > 1)
                 view = replace(view, two_patients=mixed)
             return view
 
@@ -303,22 +309,24 @@ class SeriesMoves(Component):
 
     async def moved_from(self, source: str) -> dict[str, str]:
         """The study to which each instance of a study was moved, by its SOP Instance UID."""
-        moves = (each for each in await self._read() if each.source == source and each.erasures)
-        return {uid: each.target for each in moves for uid in each.instances}
+        moves = (move for move in await self._read() if move.source == source and move.erasures)
+        return {uid: move.target for move in moves for uid in move.instances}
 
     async def adopt(self, file: Path) -> None:
         """Take over the moves in an old home's file, so that they can be continued or undone."""
         old = await trio.to_thread.run_sync(JsonFile(file, _Document).read)
         async with self._moving:
             own = await self._read()
-            if new := [e for e in old.moves if all(e.at_us != each.at_us for each in own)]:
+            if new := [
+                move for move in old.moves if all(move.at_us != known.at_us for known in own)
+            ]:
                 await trio.to_thread.run_sync(self._file.write, _Document((*new, *own)))
 
     async def _read(self) -> tuple[_Move, ...]:
         return (await trio.to_thread.run_sync(self._file.read)).moves
 
     async def _save(self, old: _Move, new: _Move | None) -> None:
-        moves = (*(each for each in await self._read() if each != old), *filter(None, [new]))
+        moves = (*(move for move in await self._read() if move != old), *filter(None, [new]))
         await trio.to_thread.run_sync(self._file.write, _Document(moves))
 
 

@@ -84,15 +84,15 @@ class StudyPart(Frozen):
             LocalFault: it names something that the study does not have.
         """
         for kind, missing in (
-            ("series", {*self.series} - {each.series_uid for each in entries}),
-            ("instance", {*self.instances} - {each.sop_uid for each in entries}),
+            ("series", {*self.series} - {entry.series_uid for entry in entries}),
+            ("instance", {*self.instances} - {entry.sop_uid for entry in entries}),
         ):
             if missing:
                 raise LocalFault(
                     "The study {uid} has no {kind} {n} in this archive.",
                     "`meshpacs find --level image StudyInstanceUID={uid}` shows the UIDs.",
                 ).format(uid=study_uid, kind=kind, n=min(missing))
-        return [each for each in entries if self.has(each.series_uid, each.sop_uid)]
+        return [entry for entry in entries if self.has(entry.series_uid, entry.sop_uid)]
 
 
 WHOLE_STUDY = StudyPart()
@@ -148,13 +148,14 @@ class PatientCorrections(Component):
             else:
                 studies[uid] = match
         if not studies:
-            clinics = sorted({name for each in others.values() for name in each})
+            clinics = sorted({name for names in others.values() for name in names})
             raise LocalFault(
                 "Only {clinics} can correct this, as its owner.",
                 "The founding clinic can, too, once it has fetched the study.",
             ).format(clinics=", ".join(clinics))
         rows = [match for match in found if study_uid_of(match) in studies]
-        differing, still_merged = 0, self._still_merged(studies, part) if values is None else ()
+        differing = 0
+        still_merged = self._still_merged(studies, part) if values is None else ()
         if values is None:
             for uid in studies:
                 self._corrections.check_can_withdraw(uid)
@@ -177,7 +178,8 @@ class PatientCorrections(Component):
         }
         if not is_merge:
             await self._keep_objections(rows, wanted, confirmed=confirmed)
-        views, is_by_staff = [], confirmed and not is_listed
+        views = []
+        is_by_staff = confirmed and not is_listed
         entries = await self._entries_of(studies) if is_by_staff else set()
         sent = now = SentResults() if is_listed else await self._decisions.sent_results(studies)
         for uid, match in studies.items():
@@ -215,7 +217,7 @@ class PatientCorrections(Component):
             results_withdrawn=now.withdrawals > sent.withdrawals,
             two_patients=await self._with_two_patients(views) if is_by_staff else (),
             still_merged=still_merged,
-            forwarded_to=await self._decisions.forwarded_to([each.study_uid for each in views]),
+            forwarded_to=await self._decisions.forwarded_to([view.study_uid for view in views]),
         )
 
     async def _selector(
@@ -226,9 +228,9 @@ class PatientCorrections(Component):
         own = await self._gate.check_reader(LocalUser(), study_uid, or_part=True)
         if own is None:
             return is_selected
-        uids = {each.sop_uid for each in own}
-        return lambda each: (
-            first_text(each, attributes.SOP_INSTANCE_UID) in uids and is_selected(each)
+        uids = {entry.sop_uid for entry in own}
+        return lambda record: (
+            first_text(record, attributes.SOP_INSTANCE_UID) in uids and is_selected(record)
         )
 
     def _still_merged(self, undone: Collection[str], part: StudyPart) -> tuple[str, ...]:
@@ -241,7 +243,7 @@ class PatientCorrections(Component):
         mixed = []
         for study in studies:
             people = await self._patients.people_in(study.study_uid)
-            if any(self._patients.is_mixed(each.study.patients) for each in people):
+            if any(self._patients.is_mixed(person.study.patients) for person in people):
                 mixed.append(study.study_uid)
         return tuple(mixed)
 
@@ -250,9 +252,10 @@ class PatientCorrections(Component):
     ) -> None:
         """Record that a study was corrected."""
         self._context.revision.advance()
-        what = ", ".join(dict.fromkeys(each.keyword for each in study.differences))
+        what = ", ".join(dict.fromkeys(difference.keyword for difference in study.differences))
         verb = "correction withdrawn" if is_undone else "corrected"
-        verb += " as the old PACS lists it" * is_listed
+        if is_listed:
+            verb += " as the old PACS lists it"
         of_part = f" in {', '.join((*part.series, *part.instances))}" if part else ""
         self._audit.note(Event.CHANGED, study.study_uid, detail=f"{verb}: {what}{of_part}")
         source = "migration" if is_listed else "staff"
@@ -261,7 +264,7 @@ class PatientCorrections(Component):
     async def _entries_of(self, study_uids: Collection[str]) -> set[str]:
         """The accession numbers of the worklist entries that refer to these studies."""
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
-        return {each.accession for each in entries if each.study_uid in study_uids}
+        return {entry.accession for entry in entries if entry.study_uid in study_uids}
 
     async def _named_studies(
         self, study_uid: str, patient_id: PatientId | None, part: StudyPart, *, one_patient: bool
@@ -344,7 +347,8 @@ class PatientCorrections(Component):
 
     async def _clinics_of(self, study_uid: str, match: Match) -> tuple[str, ...]:
         """The names of the clinics that can correct a study; empty if this clinic can."""
-        archive, context = self._context.archive, self._context
+        archive = self._context.archive
+        context = self._context
         owners, held = await context.executor.read(
             lambda: (self._corrections.ownership.parts(study_uid), archive.study_entries(study_uid))
         )
@@ -366,7 +370,8 @@ class PatientCorrections(Component):
         confirmed: bool,
     ) -> None:
         """Check that no restricted patient gets an unrestricted ID, and carry opt-outs over."""
-        archive, executor = self._context.archive, self._context.executor
+        archive = self._context.archive
+        executor = self._context.executor
         restricted = await executor.read(self._restrictions.studies)
         opted_out = (await self._opt_outs.coverage()).by_present_id if confirmed else ()
         for match in rows:
@@ -374,7 +379,7 @@ class PatientCorrections(Component):
             if uid in restricted or uid in opted_out:
                 preview = partial(archive.correct_patient, wanted[uid], confirmed=False)
                 changes = (await executor.read(preview)).differences
-                after = {**match.record, **{each.tag: each.used for each in changes}}
+                after = {**match.record, **{change.tag: change.used for change in changes}}
                 new_id = patient_id_in(after)
                 is_other = compare_records(match.record, after, Ids.LINKED).is_other
                 if new_id == patient_id_in(match.record) or is_other:
@@ -396,10 +401,12 @@ class PatientCorrections(Component):
 
         Returns how many other studies with that ID have another name or birth date.
         """
-        studies, differing = {*map(study_uid_of, rows)}, set()
+        studies = {*map(study_uid_of, rows)}
+        differing = set()
         for match in rows:
             after = {**match.record, **{tag: (text,) for tag, text in values.items()}}
-            patient_id, before = patient_id_in(after), patient_id_in(match.record)
+            patient_id = patient_id_in(after)
+            before = patient_id_in(match.record)
             if not patient_id.number or not values.keys() & PERSON_TAGS:
                 continue
             found = await self._search(
@@ -434,11 +441,15 @@ class PatientCorrections(Component):
         Many modalities drop an order's issuer, so that its images get this clinic's.
         """
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
-        known = [each.patient for each in await self._practice.orders_of(patient.number)]
-        known += (each.patient for each in entries if each.patient.number == patient.number)
-        known = [e for e in known if patient.issuer in ("", e.issuer, self._patients.own_issuer)]
+        known = [order.patient for order in await self._practice.orders_of(patient.number)]
+        known += (entry.patient for entry in entries if entry.patient.number == patient.number)
+        known = [
+            other
+            for other in known
+            if patient.issuer in ("", other.issuer, self._patients.own_issuer)
+        ]
         if known and not any(
-            compare(each, patient, Ids.LINKED).is_probable_and_no_twin for each in known
+            compare(other, patient, Ids.LINKED).is_probable_and_no_twin for other in known
         ):
             raise _two_people(patient.patient_id, known[-1], moved=True)
 

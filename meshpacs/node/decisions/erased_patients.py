@@ -43,11 +43,11 @@ class ErasedPatients(Component):
 
     def marks(self, patient: StudyPatient) -> frozenset[str]:
         """Keyed digests of a patient's name and birth date. One in common identifies the person."""
-        texts = {f"name {each}" for each in comparable_groups(patient.patient_name)}
+        texts = {f"name {group}" for group in comparable_groups(patient.patient_name)}
         if patient.birth_date or not texts:
             texts.add(f"born {patient.birth_date}")
         encoded = (text.encode(errors="replace") for text in texts)
-        return frozenset(hmac.digest(self._key, each, "sha256")[:8].hex() for each in encoded)
+        return frozenset(hmac.digest(self._key, text, "sha256")[:8].hex() for text in encoded)
 
     def describe(self, patient: StudyPatient, study_uid: str) -> PatientErasure:
         """The note that the erasure of a patient's last study would get now."""
@@ -55,7 +55,7 @@ class ErasedPatients(Component):
 
     def all(self) -> list[PatientErasure]:
         """The contents of this node's notes. For worker threads."""
-        return [replace(each, at_s=signed.note.at_s) for signed, each in self._notes.all()]
+        return [replace(patient, at_s=signed.note.at_s) for signed, patient in self._notes.all()]
 
     async def sign(self, patients: Iterable[PatientErasure]) -> None:
         """Sign a note for each patient. Raises `LocalFault` at the limit of notes."""

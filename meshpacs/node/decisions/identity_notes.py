@@ -88,15 +88,15 @@ class IdentityNotes(Component):
     def changes(self, *, ended: bool = False) -> list[ConfirmedChange]:
         """The changes in force, or those that staff have taken back; the oldest first."""
         ends = self._store.table.notes.ends
-        found = (each for note, each in self._changes.all() if bool(ends(note)) == ended)
-        return sorted(found, key=lambda each: each.at_us)
+        found = (change for note, change in self._changes.all() if bool(ends(note)) == ended)
+        return sorted(found, key=lambda change: change.at_us)
 
     def _naming(self, number: str) -> list[ConfirmedChange]:
         if (revision := self._store.table.revision) is not self._by_number[0]:
             found: dict[str, list[ConfirmedChange]] = {}
             for change in self.changes():
-                for each in {change.old.number, change.new.number}:
-                    found.setdefault(each, []).append(change)
+                for changed_id in {change.old.number, change.new.number}:
+                    found.setdefault(changed_id, []).append(change)
             self._by_number = revision, found
         return self._by_number[1].get(number, [])
 
@@ -104,32 +104,32 @@ class IdentityNotes(Component):
         self, patient: StudyPatient, study_uid: str = "", after_us: Micros = 0
     ) -> StudyPatient:
         """A patient after all confirmed changes. An unidentified one follows only their study's."""
-        for each in self._naming(patient.number):
-            is_theirs = each.study_uid == study_uid or not is_unidentified(patient)
-            if is_theirs and each.at_us > after_us and is_described_by(patient, each.old):
-                return self.latest(each.new, each.study_uid, each.at_us)
+        for change in self._naming(patient.number):
+            is_theirs = change.study_uid == study_uid or not is_unidentified(patient)
+            if is_theirs and change.at_us > after_us and is_described_by(patient, change.old):
+                return self.latest(change.new, change.study_uid, change.at_us)
         return patient
 
     def later_ids(self, number: str) -> set[PatientId]:
         """The present IDs of the patients who had this one before a confirmed change."""
-        changes = (each for each in self._naming(number) if each.old.number == number)
-        patients = (self.latest(each.old, each.study_uid) for each in changes)
-        return {each.patient_id for each in patients if each.number != number}
+        changes = (change for change in self._naming(number) if change.old.number == number)
+        patients = (self.latest(change.old, change.study_uid) for change in changes)
+        return {patient.patient_id for patient in patients if patient.number != number}
 
     def former(self, patient: StudyPatient) -> list[StudyPatient]:
         """A patient as they were before each confirmed change."""
         found = [patient]
         for later in found:
-            for each in self._naming(later.number):
-                if each.old not in found and is_described_by(later, each.new):
-                    found.append(each.old)
+            for change in self._naming(later.number):
+                if change.old not in found and is_described_by(later, change.new):
+                    found.append(change.old)
         return found[1:]
 
     def merged_with(self, study_uids: Collection[str]) -> set[str]:
         """The further studies of the merges that have changed these."""
-        merges = [each for each in self.changes() if each.linked_us]
-        links = {each.linked_us for each in merges if each.study_uid in study_uids}
-        return {each.study_uid for each in merges if each.linked_us in links} - {"", *study_uids}
+        merges = [change for change in self.changes() if change.linked_us]
+        links = {merge.linked_us for merge in merges if merge.study_uid in study_uids}
+        return {merge.study_uid for merge in merges if merge.linked_us in links} - {"", *study_uids}
 
     async def sign_change(self, change: ConfirmedChange) -> None:
         """Call it before the correction. Raises `LocalFault` at the limit of notes."""
@@ -137,8 +137,8 @@ class IdentityNotes(Component):
         self._exchange.contact()
 
     async def end(self, changes: Collection[ConfirmedChange]) -> None:
-        for note, each in self._changes.all() if changes else ():
-            if each in changes and not self._store.table.notes.ends(note):
+        for note, change in self._changes.all() if changes else ():
+            if change in changes and not self._store.table.notes.ends(note):
                 await self._store.write(Act.END, note.digest)
                 self._exchange.contact()
 
@@ -146,26 +146,28 @@ class IdentityNotes(Component):
 
     def corrections(self, study_uid: str) -> list[NotedCorrection]:
         """All corrections that a study's patient has ever had."""
-        store, notes, found = self._store, self._store.table.notes, []
-        for each in notes.about(store.digest(study_uid), Act.CORRECT):
-            rule = read_rule(store.unseal(study_uid, each.note.sealed) or b"")
+        store = self._store
+        notes = self._store.table.notes
+        found = []
+        for signed in notes.about(store.digest(study_uid), Act.CORRECT):
+            rule = read_rule(store.unseal(study_uid, signed.note.sealed) or b"")
             if rule and not rule.scope and rule.values.keys() & {*PERSON_TAGS, SEX}:
-                ends = notes.ends(each)
-                last: Digest = min((end.digest for end in ends), default=each.digest)
+                ends = notes.ends(signed)
+                last: Digest = min((end.digest for end in ends), default=signed.digest)
                 found.append(
                     NotedCorrection(
                         name=last[:8].hex(),
                         received=patient_in(rule.old_values),
                         corrected=patient_in({**rule.old_values, **rule.values}),
                         is_ended=bool(ends),
-                        signer=None if each.by_founder else NodeId(each.note.by),
+                        signer=None if signed.by_founder else NodeId(signed.note.by),
                     )
                 )
         return found
 
     def count_decisions(self, study_uid: str) -> int:
         """How often a correction of a study's patient was made or ended."""
-        return sum(2 if each.is_ended else 1 for each in self.corrections(study_uid))
+        return sum(2 if correction.is_ended else 1 for correction in self.corrections(study_uid))
 
     def is_undone(self, change: ConfirmedChange) -> bool:
         """Whether a change's study was given back to its former patient.
@@ -179,13 +181,17 @@ class IdentityNotes(Component):
             if is_inverse and later.study_uid == change.study_uid and later.at_us > change.at_us:
                 return False  # a further announced change has brought the ID back
         corrections = self.corrections(change.study_uid)
-        shown = {each.received: each.received for each in corrections}
-        shown |= {each.received: each.corrected for each in corrections if not each.is_ended}
+        shown = {correction.received: correction.received for correction in corrections}
+        shown |= {
+            correction.received: correction.corrected
+            for correction in corrections
+            if not correction.is_ended
+        }
 
         def is_shown(patient: StudyPatient) -> bool:
             if change.old.number != change.new.number:
-                return any(each.number == patient.number for each in shown.values())
-            return any(is_described_by(each, patient) for each in shown.values())
+                return any(other.number == patient.number for other in shown.values())
+            return any(is_described_by(other, patient) for other in shown.values())
 
         return is_shown(change.old) and not is_shown(change.new)
 
@@ -199,17 +205,20 @@ class IdentityNotes(Component):
 
     def rejections(self) -> list[PatientLink]:
         """All matches that were ever rejected, with `masked` patients."""
-        return [each for _, each in self._rejections.all()]
+        return [rejection for _, rejection in self._rejections.all()]
 
     async def sign_rejections(self, rejections: Collection[PatientLink]) -> None:
         """Sign those that have no note yet, as far as the limits allow."""
-        signed = {each.at_us for each in self.rejections()} if rejections else set()
-        unsigned = [each for each in rejections if each.at_us not in signed]
-        for each in unsigned[: max(0, MAX_SIGNED_REJECTIONS - len(signed))]:
-            if each.patients and self._store.can_sign(Act.REMOVE):
-                one, other = map(self.masked, each.patients)
+        signed = {rejection.at_us for rejection in self.rejections()} if rejections else set()
+        unsigned = [rejection for rejection in rejections if rejection.at_us not in signed]
+        for rejection in unsigned[: max(0, MAX_SIGNED_REJECTIONS - len(signed))]:
+            if rejection.patients and self._store.can_sign(Act.REMOVE):
+                one, other = map(self.masked, rejection.patients)
                 masked = replace(
-                    each, patients=(one, other), study_uids=each.study_uids[:2], judged=None
+                    rejection,
+                    patients=(one, other),
+                    study_uids=rejection.study_uids[:2],
+                    judged=None,
                 )
                 await self._rejections.sign(masked)
                 self._exchange.contact()

@@ -117,26 +117,28 @@ class NodeDecisions(Component):
         After a merge in the practice software, the surviving patient is the first. Many modalities
         drop the issuer of that software, so an issuer that is no clinic's counts as this one's.
         """
-        own, found = self._context.config.config.issuer, [patient]
+        own = self._context.config.config.issuer
+        found = [patient]
         spellings = [patient]
         if patient.issuer not in self._context.issuers().values():
             spellings.append(replace(patient, issuer=own))
         with suppress(Damaged):  # without the links, nobody is taken for somebody else
-            links = dict(link for each in spellings for link in self._links.links_of(each))
-            found += (each for each in links.values() if isinstance(each, StudyPatient))
-            for link in sorted(links, key=lambda each: each.at_us):
+            links = dict(link for spelling in spellings for link in self._links.links_of(spelling))
+            found += (end for end in links.values() if isinstance(end, StudyPatient))
+            for link in sorted(links, key=lambda decision: decision.at_us):
                 if link.is_merge and link.patients and is_described_by(found[0], link.patients[0]):
                     found.insert(0, link.patients[1])
         return [*dict.fromkeys(found)]
 
     def is_same(self, one: StudyPatient, other: StudyPatient) -> bool:
         """Whether two patients of this clinic are one person: by data, link or confirmed change."""
-        latest, former = self.identities.latest, self.identities.former
+        latest = self.identities.latest
+        former = self.identities.former
         pairs = {(one, other), (other, one), (latest(one), latest(other))}
         return any(
-            is_described_by(each, theirs)
+            is_described_by(alias, theirs)
             for ours, theirs in pairs
-            for each in (*self.known_as(ours), *former(ours))
+            for alias in (*self.known_as(ours), *former(ours))
         )
 
     def is_probably_same(self, one: StudyPatient, other: StudyPatient) -> bool:
@@ -232,9 +234,10 @@ class NodeDecisions(Component):
         wrong_entries: Collection[tuple[str, str]] = (),
     ) -> Kind:
         by_id: dict[str, list[PatientErasure]] = {}
-        for each in sorted(erased, key=lambda each: each.at_s):
-            by_id.setdefault(each.number, []).append(each)
-        store, marks = self._exchange.store, self.erased_patients.marks
+        for patient in sorted(erased, key=lambda decision: decision.at_s):
+            by_id.setdefault(patient.number, []).append(patient)
+        store = self._exchange.store
+        marks = self.erased_patients.marks
         return kind(
             self._context, store, self._ownership, self.is_same, marks, by_id, only, wrong_entries
         )

@@ -34,13 +34,14 @@ class PrivateNotes(Generic[T]):
 
     def all(self) -> list[tuple[SignedNote, T]]:
         """Each note with its contents. For any thread."""
-        found, wanted = [], (self._store.signer(), self._reason)
-        for each in self._store.table.notes.all(Act.REMOVE):
-            if (each.note.by, each.note.reason) == wanted:
-                if each.digest not in self._unsealed:
-                    self._unsealed[each.digest] = self._read(each.note.sealed)
-                if (content := self._unsealed[each.digest]) is not None:
-                    found.append((each, content))
+        found = []
+        wanted = (self._store.signer(), self._reason)
+        for signed in self._store.table.notes.all(Act.REMOVE):
+            if (signed.note.by, signed.note.reason) == wanted:
+                if signed.digest not in self._unsealed:
+                    self._unsealed[signed.digest] = self._read(signed.note.sealed)
+                if (content := self._unsealed[signed.digest]) is not None:
+                    found.append((signed, content))
         return found
 
     def _read(self, sealed: bytes) -> T | None:

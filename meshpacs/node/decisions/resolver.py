@@ -137,25 +137,27 @@ class Resolver(Component):
         """
 
         def work() -> tuple[str, list[InstanceEntry]]:
-            ownership, notes = self._ownership, self._erasures(study_uid)
-            own = [each for each in notes if ownership.is_ours(origin_of(each))]
+            ownership = self._ownership
+            notes = self._erasures(study_uid)
+            own = [note for note in notes if ownership.is_ours(origin_of(note))]
             if not (left := [*ownership.parts(study_uid).get(self._context.node, ())]):
-                is_known = self._context.archive.manifests(study_uid)  # or absence says nothing
-                own = [each for each in own if is_known or not parts_of(each)]
-            return max(own, key=lambda each: each.at_s).reason if own else "", left
+                # Without manifests, missing instances do not prove that they were erased.
+                is_known = self._context.archive.manifests(study_uid)
+                own = [note for note in own if is_known or not parts_of(note)]
+            return max(own, key=lambda note: note.at_s).reason if own else "", left
 
         return await self._context.executor.read(work)
 
     def _erasures(self, study_uid: str) -> list[StudyNote]:
         notes = self._store.table.notes.erasures(self._store.digest(study_uid))
-        return [each.note for each in notes if each.note.act in ERASURES]
+        return [signed.note for signed in notes if signed.note.act in ERASURES]
 
     def _was_misfiled(self, study_uid: str) -> bool:
         """Whether the last erasure of an erased study says that it was not its patient's."""
-        return max(self._erasures(study_uid), key=lambda each: each.at_s).reason in WRONG_PATIENT
+        return max(self._erasures(study_uid), key=lambda note: note.at_s).reason in WRONG_PATIENT
 
     def _outcome(self, subject: Subject) -> Outcome | None:
-        last_studies = (each.study_uid for each in self._notes_about_patient(subject))
+        last_studies = (note.study_uid for note in self._notes_about_patient(subject))
         if any(
             self._erased_s(uid) and not (subject.is_waiting and self._was_misfiled(uid))
             for uid in last_studies
@@ -173,11 +175,12 @@ class Resolver(Component):
 
     def _notes_about_patient(self, subject: Subject) -> list[PatientErasure]:
         """The erasures of a row's patient that cover the row."""
-        patient, is_checked = subject.patient, subject.is_checked
+        patient = subject.patient
+        is_checked = subject.is_checked
         if patient.number or is_checked:
             candidates = self._erased.get(patient.number, ())
         else:
-            candidates = [each for some in self._erased.values() for each in some]
+            candidates = [note for some in self._erased.values() for note in some]
         if not candidates:
             return []
         marks = self._marks(patient)
@@ -191,23 +194,27 @@ class Resolver(Component):
             return bool(patient.patient_name) and marks <= erased.marks
 
         return [
-            each
-            for each in candidates
-            if subject.made_s < each.at_s and is_meant(each)
-            if subject.day < time.strftime("%Y%m%d", time.localtime(each.at_s))
+            note
+            for note in candidates
+            if subject.made_s < note.at_s and is_meant(note)
+            if subject.day < time.strftime("%Y%m%d", time.localtime(note.at_s))
         ]
 
     def _erased_s(self, study_uid: str) -> int:
         """When the last part of a study was erased; 0 if an owner still has one."""
-        ownership, notes = self._ownership, self._erasures(study_uid)
+        ownership = self._ownership
+        notes = self._erasures(study_uid)
         if not notes or ownership.origins(study_uid):
             return 0
         others = ownership.restricting(study_uid)
-        if not all(ownership.is_restriction_erased(each, study_uid) for each in others):
+        if not all(ownership.is_restriction_erased(origin, study_uid) for origin in others):
             return 0
-        if not self._context.archive.manifests(study_uid):  # so absence says nothing
-            notes = [e for e in notes if ownership.is_ours(origin_of(e)) and not parts_of(e)]
-        return max((each.at_s for each in notes), default=0)
+        # Without manifests, missing instances do not prove that they were erased.
+        if not self._context.archive.manifests(study_uid):
+            notes = [
+                note for note in notes if ownership.is_ours(origin_of(note)) and not parts_of(note)
+            ]
+        return max((note.at_s for note in notes), default=0)
 
     def _is_reassigned(self, subject: Subject) -> bool:
         """Whether a corrected study has only other people than the row's patient.
@@ -215,30 +222,36 @@ class Resolver(Component):
         It is enough that a correction replaces the row's Patient ID, since it would do so in the
         patient's next images, too. A row already has any ID that practice software has announced.
         """
-        uid, store, archive = subject.study_uid, self._store, self._context.archive
+        uid = subject.study_uid
+        store = self._store
+        archive = self._context.archive
         notes = store.table.notes
         if not (ever := notes.about(store.digest(uid), Act.CORRECT)):
             return False
-        corrections = [each for each in ever if not notes.ends(each)]
+        corrections = [signed for signed in ever if not notes.ends(signed)]
         if here := archive.study_patients([uid]).get(uid):
-            records, rules = here.records, [*archive.correction(uid)]
+            records = here.records
+            rules = [*archive.correction(uid)]
         else:  # the home may be older than the study
             own = (
-                e.note for e in corrections if e.by_founder or self._ownership.is_ours(e.note.by)
+                signed.note
+                for signed in corrections
+                if signed.by_founder or self._ownership.is_ours(signed.note.by)
             )
-            read = (read_rule(store.unseal(uid, each.sealed) or b"") for each in own)
+            read = (read_rule(store.unseal(uid, note.sealed) or b"") for note in own)
             rules = [rule for rule in read if rule is not None]
             records = [{**rule.old_values, **rule.values} for rule in rules]
-        named, people = subject.patient, [*map(patient_in, records)]
+        named = subject.patient
+        people = [*map(patient_in, records)]
         replaced_ids = {patient_in({**rule.old_values}).number for rule in rules}
-        for each in ever:  # after an undone merge, the rows still have the surviving ID
-            if rule := read_rule(store.unseal(uid, each.note.sealed) or b""):
+        for signed in ever:  # after an undone merge, the rows still have the surviving ID
+            if rule := read_rule(store.unseal(uid, signed.note.sealed) or b""):
                 replaced_ids.add(patient_in(rule.values).number)
-        replaced_ids -= {"", *(each.number for each in people)}
+        replaced_ids -= {"", *(person.number for person in people)}
         return bool(people) and all(
-            (named.number in replaced_ids or (corrections and is_another_person(named, each)))
-            and not self._is_same(named, each)
-            for each in people
+            (named.number in replaced_ids or (corrections and is_another_person(named, person)))
+            and not self._is_same(named, person)
+            for person in people
         )
 
 
@@ -249,5 +262,5 @@ class Probe(Resolver):
         self.named: dict[PatientErasure, set[StudyPatient]] = {}
 
     def _outcome(self, subject: Subject) -> None:
-        for each in self._notes_about_patient(subject):
-            self.named.setdefault(each, set()).add(subject.patient)
+        for note in self._notes_about_patient(subject):
+            self.named.setdefault(note, set()).add(subject.patient)

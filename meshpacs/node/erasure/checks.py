@@ -36,8 +36,8 @@ def erasure_problems(
             ),
             "`meshpacs erase --list` shows them. Approve each there with --approve, or --stop it.",
         )
-    if held := [each for each in erasures if each.state == "applies" and each.held_by]:
-        names = ", ".join(sorted({name for each in held for name in each.held_by}))
+    if held := [erasure for erasure in erasures if erasure.state == "applies" and erasure.held_by]:
+        names = ", ".join(sorted({name for erasure in held for name in erasure.held_by}))
         yield Problem(
             Health.FINE,
             "{names} has a legal hold on {studies} with erased or restricted copies: these stay "
@@ -118,7 +118,8 @@ def returned_studies(erasures: Sequence[ErasureView]) -> Iterator[Problem]:
 
     A changed version of a wrong or faulty study is probably its correction, and only a note.
     """
-    unwanted, corrected = Counter[str](), Counter[str]()
+    unwanted = Counter[str]()
+    corrected = Counter[str]()
     for erasure in erasures:
         if (returned := erasure.returned) and not returned.kept:
             is_changed = not (returned.unchanged or returned.uncompared)

@@ -95,7 +95,7 @@ class Compaction(Component):
         await self._context.wait_for_others(inf)
         requests = self._requests
         try:
-            # As work of the executor, it makes other background work wait.
+            # It runs in the executor, so that other background work waits for it.
             if not await self._context.executor.read(vacuum.rewrite, path):
                 return False
         except trio.Cancelled:

@@ -42,8 +42,10 @@ class CopiesRemoval:
             Unavailable: the disk is failing.
         """
         self._check_is_retired()
-        archive, read = self._context.archive, self._context.executor.read
-        here, foreign = await read(archive.study_uids), list[str]()
+        archive = self._context.archive
+        read = self._context.executor.read
+        here = await read(archive.study_uids)
+        foreign = list[str]()
         for at in range(0, len(here), BATCH):
             foreign += await read(partial(self._foreign, here[at : at + BATCH]))
         view = CopiesRemovalView(len(foreign), hidden=len(await read(archive.hidden.names)))
@@ -78,8 +80,10 @@ class CopiesRemoval:
 
     async def _remove(self, study_uid: str) -> int:
         """Delete a study if its owners, or else all members, hold it. Returns its bytes."""
-        context, deletion = self._context, self._deletion
-        read, members = context.executor.read, context.roster.members()
+        context = self._context
+        deletion = self._deletion
+        read = context.executor.read
+        members = context.roster.members()
         staying = [
             member
             for member in context.other_archives()
@@ -90,7 +94,7 @@ class CopiesRemoval:
         if await read(partial(self._ownership.owns, study_uid)):
             raise LocalFault("This clinic has received instances of it in the meantime.")
         owners = await read(partial(self._ownership.remaining_owners, study_uid))
-        holdings = await self._ask(study_uid, [each for each in staying if each in owners])
+        holdings = await self._ask(study_uid, [holder for holder in staying if holder in owners])
         if not contents_of(entries) <= holdings.elsewhere(context.node):
             holdings = await self._ask(study_uid, staying)
         return (await deletion.delete_with(holdings, study_uid, entries, confirmed=True)).bytes

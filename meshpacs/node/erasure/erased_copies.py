@@ -122,7 +122,8 @@ class ErasedCopies(Component):
 
     async def _hide_arrived(self, study_uids: Changed) -> None:
         """Hide instances that arrive after their erasure, or that turn out to be additions."""
-        erasures, digest = self._store.table.notes.erasures, self._store.digest
+        erasures = self._store.table.notes.erasures
+        digest = self._store.digest
 
         def shows_erased() -> bool:
             erased = [uid for uid in study_uids if erasures(digest(uid))]
@@ -199,7 +200,9 @@ class ErasedCopies(Component):
 
     def _find_erased(self) -> dict[str, Digest]:
         """The erased studies that are here or were fetched in part. Runs in a worker thread."""
-        archive, notes, digest = self._context.archive, self._store.table.notes, self._store.digest
+        archive = self._context.archive
+        notes = self._store.table.notes
+        digest = self._store.digest
         if not self._store.table.count((*WITHDRAWALS, Act.BATCH)):
             return {}
         uids = [*archive.study_uids(), *(uid for _, uid, _ in archive.hidden.stages())]
@@ -257,11 +260,13 @@ class ErasedCopies(Component):
                 self._context.revision.advance()
                 self._exchange.applied_studies += 1
                 await self._store.call(self._store.table.reset_hours, study)
-                acts = {each.note.act for each in self._store.table.notes.erasures(study)}
+                acts = {erasure.note.act for erasure in self._store.table.notes.erasures(study)}
                 reason = "erased at all clinics"
                 if Act.RESTRICT in acts:
                     reason = "restricted to another clinic"
-                elif all(parts_of(each.note) for each in self._store.table.notes.erasures(study)):
+                elif all(
+                    parts_of(erasure.note) for erasure in self._store.table.notes.erasures(study)
+                ):
                     reason = f"{counted(count, 'instance', 'instances')} erased at all clinics"
                 await self._context.events.erased.tell(RemovedStudy(study_uid, patient, reason))
         return not own
@@ -273,19 +278,24 @@ class ErasedCopies(Component):
         self, study_uid: str, name: str, spared: Collection[InstanceEntry]
     ) -> tuple[PatientId | None, int]:
         """Hide the instances that no manifest lists any more. Runs in a worker thread."""
-        archive, digest = self._context.archive, Digest(bytes.fromhex(name))
+        archive = self._context.archive
+        digest = Digest(bytes.fromhex(name))
         erasures = self._store.table.notes.erasures(digest)
-        erased_us = SECOND * max((each.note.at_s for each in erasures), default=0)
+        erased_us = SECOND * max((erasure.note.at_s for erasure in erasures), default=0)
         for stage, staged_uid, opened_us in archive.hidden.stages():
             if staged_uid == study_uid and opened_us < erased_us:
                 archive.discard(stage)
         own = self._note_own_erasure(study_uid)
         kept = {(entry.sop_uid, entry.root) for entry in (*self._listed(study_uid), *spared)}
-        whole = any(not parts_of(each.note) for each in erasures)
-        parts = Erasure(parts=frozenset(part for each in erasures for part in parts_of(each.note)))
+        whole = any(not parts_of(erasure.note) for erasure in erasures)
+        parts = Erasure(
+            parts=frozenset(part for erasure in erasures for part in parts_of(erasure.note))
+        )
         # After a restore the owner may not know of all versions that others have.
         stored = (
-            e for each in self._services.manifest_store.stored(study_uid) for e in each.entries
+            entry
+            for manifest in self._services.manifest_store.stored(study_uid)
+            for entry in manifest.entries
         )
         named = {entry.sop_uid for entry in stored if parts.covers(entry.sop_uid, entry.root)}
         named -= {sop_uid for sop_uid, _ in kept}
@@ -327,7 +337,7 @@ class ErasedCopies(Component):
 
     def _withdrawn_results(self, study_uid: str) -> WithdrawnResults:
         stored = self._services.manifest_store.stored(study_uid)
-        others = (each for each in stored if not self._ownership.is_ours(each.origin))
+        others = (manifest for manifest in stored if not self._ownership.is_ours(manifest.origin))
         return withdrawn_results(self._store.table.notes, self._store.digest(study_uid), others)
 
     async def _finish(self, study: Digest, study_uid: str) -> None:
@@ -338,7 +348,8 @@ class ErasedCopies(Component):
         restore the instances that they list, check the clock, ask the owners, and delete. Legal
         holds are checked again last, because one can arrive while other members are asked.
         """
-        hidden, name = self._context.archive.hidden, study.hex()
+        hidden = self._context.archive.hidden
+        name = study.hex()
         may_lack_notes = self._context.home.heard_since_restore.exists()
         is_current = self._exchange.is_current and not may_lack_notes
         step = erasure_steps.hidden_step(
@@ -365,7 +376,10 @@ class ErasedCopies(Component):
                 return 0
             if may_lack_notes:  # as own instances they would look newer than a forgotten erasure
                 return hidden.restore(name, dict.fromkeys(roots, False))
-            own = {e.root for e in self._ownership.origins(study_uid).get(self._context.node, ())}
+            own = {
+                entry.root
+                for entry in self._ownership.origins(study_uid).get(self._context.node, ())
+            }
             own |= {entry.root for entry in self._ownership.additions(study_uid)}
             return hidden.restore(name, {root: root in own for root in roots})
 
@@ -381,7 +395,7 @@ class ErasedCopies(Component):
             def delete() -> int:
                 with hidden.adding:  # an addition may have come while the owners were asked
                     new = hidden.files(name).keys() - examined.keys()
-                    presumed = {each.root for each in self._withdrawn_results(study_uid).presumed}
+                    presumed = {entry.root for entry in self._withdrawn_results(study_uid).presumed}
                     return self._delete(study, study_uid, spared | new | presumed)
 
             is_held = self._store.table.notes.holds(study)  # a legal hold may have arrived
@@ -403,7 +417,7 @@ class ErasedCopies(Component):
     async def _unconfirmed(self, study: Digest, study_uid: str) -> set[Digest]:
         """The hidden contents that are only restricted, and that no owner confirms having."""
         erasures = self._store.table.notes.erasures(study)
-        restrictions = [each.note for each in erasures if each.note.act == Act.RESTRICT]
+        restrictions = [erasure.note for erasure in erasures if erasure.note.act == Act.RESTRICT]
         if not restrictions:
             return set()
 
@@ -435,7 +449,9 @@ class ErasedCopies(Component):
 
     def _delete(self, study: Digest, study_uid: str, spared: Collection[Digest]) -> int:
         """Delete hidden instances, and the manifests that list them. Runs in a worker thread."""
-        archive, store, name = self._context.archive, self._services.manifest_store, study.hex()
+        archive = self._context.archive
+        store = self._services.manifest_store
+        name = study.hex()
         stored = [entry for manifest in store.stored(study_uid) for entry in manifest.entries]
         roots = {*archive.hidden.files(name), *(entry.root for entry in stored)}
         roots -= {*spared, *(entry.root for entry in self._listed(study_uid))}
@@ -456,16 +472,18 @@ class ErasedCopies(Component):
 
         Such a database cannot be edited, and nothing reads it. Runs in a worker thread.
         """
-        table, home, now_s = self._store.table, self._context.home, self._store.now_s
+        table = self._store.table
+        home = self._context.home
+        now_s = self._store.now_s
         for path in (*self._context.archive.hidden.damaged_index(), *home.damaged_with_patients()):
             with disk_faults(path):
                 written_s = path.stat().st_mtime
                 whole = table.disk.batches(since_s=int(written_s) - STOPPABLE_S)
                 erasures = chain(*map(table.notes.all, WITHDRAWALS), whole)
                 if any(
-                    written_s < erasure_steps.delete_s(table, [each], now_s) <= now_s
-                    for each in erasures
-                    if table.notes.hides(each) and not table.notes.holds(each.note.about)
+                    written_s < erasure_steps.delete_s(table, [erasure], now_s) <= now_s
+                    for erasure in erasures
+                    if table.notes.hides(erasure) and not table.notes.holds(erasure.note.about)
                 ):
                     remove_file(path)
 
@@ -473,7 +491,9 @@ class ErasedCopies(Component):
         """Those of the hidden studies that have additions. Batches have no such receipts."""
         table = self._store.table
         single = {
-            each.note.about for act in (Act.RESTRICT, Act.ERASE) for each in table.notes.all(act)
+            signed.note.about
+            for act in (Act.RESTRICT, Act.ERASE)
+            for signed in table.notes.all(act)
         }
         if not (studies := single.intersection(hidden)):
             return set()
@@ -493,11 +513,11 @@ class ErasedCopies(Component):
         A predecessor's erasure is one of them. Its restriction is not, as this clinic adopts that.
         """
         return [
-            each
-            for each in self._store.table.notes.erasures(study)
-            if is_patients_wish(each)
-            if not self._ownership.is_ours(origin_of(each.note))
-            or (each.note.act == Act.ERASE and each.note.by != self._context.node)
+            erasure
+            for erasure in self._store.table.notes.erasures(study)
+            if is_patients_wish(erasure)
+            if not self._ownership.is_ours(origin_of(erasure.note))
+            or (erasure.note.act == Act.ERASE and erasure.note.by != self._context.node)
         ]
 
     def _unmet_wishes(self, erased: Mapping[str, Digest]) -> set[Digest]:
@@ -507,10 +527,10 @@ class ErasedCopies(Component):
         """
         ownership = self._ownership
         unmet = {
-            each.digest: uid
+            wish.digest: uid
             for uid, study in erased.items()
-            for each in self._patients_wishes(study)
-            if any(map(ownership.is_ours, ownership.origins(uid).keys() - {origin_of(each.note)}))
+            for wish in self._patients_wishes(study)
+            if any(map(ownership.is_ours, ownership.origins(uid).keys() - {origin_of(wish.note)}))
         }
         kept_inside = self._kept_inside() if unmet else ()
         return {wish for wish, uid in unmet.items() if uid not in kept_inside}
@@ -520,26 +540,28 @@ class ErasedCopies(Component):
     ) -> None:
         """Sign receipts for the copies here, and send them to the erasing members."""
         node = self._context.node
-        table, read = self._store.table, self._context.executor.read
+        table = self._store.table
+        read = self._context.executor.read
         hidden = await read(self._hidden)
         added = await self._with_additions(hidden)
         unmet = await read(self._unmet_wishes, erased)
         due = await read(
             erasure_steps.due_receipts, table.notes, node, postponed, hidden, added, unmet
         )
-        for each in due:
-            last = self._store.table.notes.receipt(each.erasure, node)
+        for receipt in due:
+            last = self._store.table.notes.receipt(receipt.erasure, node)
             after_s = 0 if last is None else last.note.at_s
-            about = each.erasure.digest
+            about = receipt.erasure.digest
             await self._store.write(
-                each.act, about, number=each.number, reason=each.reason, after_s=after_s
+                receipt.act, about, number=receipt.number, reason=receipt.reason, after_s=after_s
             )
-        signers = {NodeId(each.erasure.note.by): None for each in due}
+        signers = {NodeId(receipt.erasure.note.by): None for receipt in due}
         for batch, progress in await read(
             erasure_steps.due_batch_receipts, table, node, {*postponed}, hidden
         ):
             last = table.disk.batch_receipt(batch.digest, node)
-            after_s, sealed = 0 if last is None else last.note.at_s, batches.pack_progress(progress)
+            after_s = 0 if last is None else last.note.at_s
+            sealed = batches.pack_progress(progress)
             await self._store.write(Act.BATCH_RECEIPT, batch.digest, sealed=sealed, after_s=after_s)
             signers[NodeId(batch.note.by)] = None
         self._exchange.contact(signers)

@@ -52,7 +52,7 @@ class ErasureList(Component):
 
     def withdrawals(self) -> list[SignedNote]:
         """The erasures and restrictions that are not part of a batch."""
-        return [each for act in WITHDRAWALS for each in self._store.table.notes.all(act)]
+        return [signed for act in WITHDRAWALS for signed in self._store.table.notes.all(act)]
 
     async def erasures(self, study_uid: str = "") -> tuple[ErasureView, ...]:
         """All erasures and restrictions, or those of a study, the newest first.
@@ -76,7 +76,7 @@ class ErasureList(Component):
         found: dict[SignedNote, tuple[str, ReturnedView]] = {}
         with trio.move_on_after(ARCHIVE_S), suppress(MeshError):
             found = await self._context.executor.read(self._find_returned, study_uid)
-        by_id = {erasure_id(erasure): each for erasure, each in found.items()}
+        by_id = {erasure_id(erasure): returned for erasure, returned in found.items()}
         listed = [view for view in views if view.id not in by_id]
         for view in await self.views(found) if found else ():
             uid, returned = by_id[view.id]
@@ -90,13 +90,19 @@ class ErasureList(Component):
             if study_uid not in ("", uid):
                 continue
             in_force = self._store.table.notes.erasures(self._store.digest(uid))
-            whole = (e for e in in_force if e.note.act in ERASURES and not parts_of(e.note))
-            erasure = max(whole, key=lambda each: each.note.at_s, default=None)
+            whole = (
+                signed
+                for signed in in_force
+                if signed.note.act in ERASURES and not parts_of(signed.note)
+            )
+            erasure = max(whole, key=lambda signed: signed.note.at_s, default=None)
             if erasure is None:
                 continue
             # This node's own erasure has removed all earlier records, whatever the clock says.
             is_own = erasure.note.act == Act.ERASE and erasure.note.by == self._context.node
-            if later := [e for e in groups if is_own or e.last_us >= erasure.note.at_s * SECOND]:
+            if later := [
+                group for group in groups if is_own or group.last_us >= erasure.note.at_s * SECOND
+            ]:
                 found[erasure] = uid, _returned_view(later)
         return found
 
@@ -105,14 +111,14 @@ class ErasureList(Component):
         table = self._store.table
 
         def read(erasures: Collection[SignedNote]) -> Iterator[ErasedStudy]:
-            uids = table.study_uids(each.note.about for each in erasures)
-            for each in erasures:
-                uid = uids.get(each.note.about)
-                if uid and table.notes.state(each) in (ErasureState.APPLIES, ErasureState.HELD):
-                    is_ours = self._ownership.is_ours(each.note.by)
-                    yield ErasedStudy(uid, len(parts_of(each.note)), is_ours)
+            uids = table.study_uids(erasure.note.about for erasure in erasures)
+            for erasure in erasures:
+                uid = uids.get(erasure.note.about)
+                if uid and table.notes.state(erasure) in (ErasureState.APPLIES, ErasureState.HELD):
+                    is_ours = self._ownership.is_ours(erasure.note.by)
+                    yield ErasedStudy(uid, len(parts_of(erasure.note)), is_ours)
 
-        single = [each for act in ERASURES for each in table.notes.all(act)]
+        single = [erasure for act in ERASURES for erasure in table.notes.all(act)]
         found = await self._store.call(list, read(single))
         for batch in await trio.to_thread.run_sync(table.disk.batches):
             found += await self._store.call(list, read(batches.erasures_in(batch)))
@@ -120,12 +126,13 @@ class ErasureList(Component):
 
     async def own_restrictions(self, study_uids: Collection[str]) -> tuple[ErasureView, ...]:
         """This node's restrictions of these studies."""
-        notes, node = self._store.table.notes, self._context.node
+        notes = self._store.table.notes
+        node = self._context.node
         found = [
-            each
+            signed
             for study_uid in study_uids
-            for each in notes.about(self._store.digest(study_uid), Act.RESTRICT)
-            if each.note.by == node and notes.ended_s(each) is None
+            for signed in notes.about(self._store.digest(study_uid), Act.RESTRICT)
+            if signed.note.by == node and notes.ended_s(signed) is None
         ]
         return await self.views(found)
 
@@ -135,7 +142,8 @@ class ErasureList(Component):
         Batches are not split into studies, and finished batches are left out. This node's newest
         batch stays: its receipts name the members that have not heard of it, or cannot follow it.
         """
-        node, table = self._context.node, self._store.table
+        node = self._context.node
+        table = self._store.table
 
         def is_own(erasure: SignedNote) -> bool:
             is_founders = erasure.by_founder and self._context.is_founder
@@ -162,7 +170,7 @@ class ErasureList(Component):
         """A study's hidden instances are deleted together, so a retained part delays them all."""
         table = self._store.table
         parts = filter(table.notes.hides, table.notes.about(erasure.note.about, Act.WITHDRAW))
-        kept_s = (each.note.number for each in parts)
+        kept_s = (part.note.number for part in parts)
         return max((delete_s(table, [erasure], self._store.now_s), *kept_s))
 
     async def views(
@@ -176,26 +184,31 @@ class ErasureList(Component):
         The newest batches are split into their studies, up to `most_split` of them, except large
         batches of which no study was ever here.
         """
-        table, ordered = self._store.table, list[SignedNote]()
-        for each in sorted(found, key=lambda erasure: -erasure.note.at_s):
-            most_split -= (studies := _studies_in(each))
+        table = self._store.table
+        ordered = list[SignedNote]()
+        for signed in sorted(found, key=lambda erasure: -erasure.note.at_s):
+            most_split -= (studies := _studies_in(signed))
             is_split = bool(studies) and most_split >= 0
             if is_split and studies > ERASURES_AN_HOUR:
                 is_split = bool(
-                    await self._store.call(table.study_uids, batches.keys_of(each.note))
+                    await self._store.call(table.study_uids, batches.keys_of(signed.note))
                 )
-            ordered += batches.erasures_in(each) if is_split else [each]
-        subjects = [each.note.about for each in ordered if not _studies_in(each)]
+            ordered += batches.erasures_in(signed) if is_split else [signed]
+        subjects = [erasure.note.about for erasure in ordered if not _studies_in(erasure)]
         uids = await self._store.call(table.study_uids, subjects)
         uids |= dict.fromkeys(subjects if study_uid else (), study_uid)
         held = {hold.note.about for hold in table.notes.all(Act.HOLD)}
         digests = {Digest(study[: batches.KEY_BYTES]): study for study in held}
-        name_of, receipts = cache(self._context.name_of), Receipts(self._context, self._exchange)
-        holders = [each.node for each in self._context.roster.members().values() if each.answers]
+        name_of = cache(self._context.name_of)
+        receipts = Receipts(self._context, self._exchange)
+        holders = [
+            member.node for member in self._context.roster.members().values() if member.answers
+        ]
         sent = await self.released.laboratories({"", *uids.values()})
 
         def view(erasure: SignedNote) -> ErasureView:
-            note, by = erasure.note, NodeId(erasure.note.by)
+            note = erasure.note
+            by = NodeId(erasure.note.by)
             keys = batches.keys_of(note) if _studies_in(erasure) else [note.about]
             studies = (digests.get(Digest(key), Digest(key)) for key in keys) if held else ()
             holds = [hold for study in studies for hold in table.notes.holds(study)]
@@ -208,8 +221,8 @@ class ErasureList(Component):
                 at_us=note.at_s * SECOND,
                 delete_us=self._delete_s(erasure) * SECOND,
                 state=table.notes.state(erasure).value,
-                receipts=tuple(receipts.of(erasure, each) for each in holders),
-                kept_by=name_of(self._ownership.owner_of(by)) * (note.act == Act.RESTRICT),
+                receipts=tuple(receipts.of(erasure, holder) for holder in holders),
+                kept_by=name_of(self._ownership.owner_of(by)) if note.act == Act.RESTRICT else "",
                 instances=len(parts_of(note)),
                 laboratories=sent[uids.get(note.about, "")],
                 held_by=tuple(sorted({name_of(hold.note.by) for hold in holds})),
@@ -221,14 +234,14 @@ class ErasureList(Component):
 
 def _returned_view(groups: Collection[Returned]) -> ReturnedView:
     """Once a study is kept, new series may join it. Only an erased instance is reported again."""
-    is_reopened = any(each.is_unchanged and not each.is_kept for each in groups)
+    is_reopened = any(group.is_unchanged and not group.is_kept for group in groups)
     return ReturnedView(
-        instances=sum(each.instances for each in groups),
-        unchanged=sum(each.instances for each in groups if each.is_unchanged),
-        senders=tuple(sorted({each.sender or phrase("an unknown sender") for each in groups})),
-        at_us=max(each.last_us for each in groups),
-        kept=any(each.is_kept for each in groups) and not is_reopened,
-        uncompared=sum(each.instances for each in groups if each.is_uncompared),
+        instances=sum(group.instances for group in groups),
+        unchanged=sum(group.instances for group in groups if group.is_unchanged),
+        senders=tuple(sorted({group.sender or phrase("an unknown sender") for group in groups})),
+        at_us=max(group.last_us for group in groups),
+        kept=any(group.is_kept for group in groups) and not is_reopened,
+        uncompared=sum(group.instances for group in groups if group.is_uncompared),
     )
 
 

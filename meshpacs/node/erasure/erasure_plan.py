@@ -82,7 +82,9 @@ def plan_erasure(
                 ours[origin] = some
             else:
                 theirs.setdefault(owner, []).extend(some)
-    if selection.whole and any(e.own and e.study_uid == uid for e in context.archive.losses()):
+    if selection.whole and any(
+        loss.own and loss.study_uid == uid for loss in context.archive.losses()
+    ):
         ours.setdefault(context.node, [])  # no manifest lists them, but a backup may have them
     own = [entry for entries in ours.values() for entry in entries]
     for owner in ownership.restricting(uid) - {*theirs, *ours}:
@@ -93,23 +95,28 @@ def plan_erasure(
     versions = [
         (c.sop_uid, c.aside.root) for c in context.archive.conflicts() if c.study_uid == uid
     ]
-    versions += {(e.sop_uid, e.root) for m in seen if m.origin in ours for e in m.entries}
+    versions += {
+        (entry.sop_uid, entry.root) for m in seen if m.origin in ours for entry in m.entries
+    }
 
     def names(entries: list[InstanceEntry]) -> tuple[bytes, ...]:
         if rejected:
             uids = {*selection.instances, *(entry.sop_uid for entry in entries)}
             return tuple(map(part_name, sorted(uids)))
         roots = {entry.sop_uid: entry.root for entry in entries}
-        contents = sorted({*roots.items(), *(each for each in versions if each[0] in roots)})
-        return () if selection.whole else tuple(part_name(*each) for each in contents)
+        contents = sorted(
+            {*roots.items(), *(version for version in versions if version[0] in roots)}
+        )
+        return () if selection.whole else tuple(part_name(*content) for content in contents)
 
     selected = tuple(sorted(set(own)))
     elsewhere = contents_of(entry for entries in theirs.values() for entry in entries)
-    covered = tuple(e for e in selected if (e.sop_uid, e.content) not in elsewhere)
+    covered = tuple(entry for entry in selected if (entry.sop_uid, entry.content) not in elsewhere)
     parts = {origin: names(entries) for origin, entries in ours.items()}
     if not selection.whole:  # no names would mean the whole study
         parts = {origin: some for origin, some in parts.items() if some}
-        if any(map(ownership.is_ours, parts)):  # a predecessor's may be sent here again
+        # A predecessor's instances may be sent here again, so this node erases them, too.
+        if any(map(ownership.is_ours, parts)):
             parts.setdefault(context.node, names(own))
     return ErasurePlan(uid, parts, selected, covered, len(elsewhere), tuple(sorted(theirs)))
 
@@ -123,13 +130,14 @@ def is_repair(plan: ErasurePlan, reason: str) -> bool:
 
 def leaves_study(plan: ErasurePlan, ownership: Ownership) -> bool:
     """Whether an erasure spares the last image, and the last instance. Runs in a worker thread."""
-    erased, origins = {each.sop_uid for each in plan.selected}, ownership.origins(plan.study_uid)
-    left = [each for some in origins.values() for each in some if each.sop_uid not in erased]
+    erased = {entry.sop_uid for entry in plan.selected}
+    origins = ownership.origins(plan.study_uid)
+    left = [entry for some in origins.values() for entry in some if entry.sop_uid not in erased]
     return _has_images(left) if _has_images(plan.selected) else bool(left)
 
 
 def _has_images(entries: Sequence[InstanceEntry]) -> bool:
-    return any(each.modality not in NOT_READ for each in entries)
+    return any(entry.modality not in NOT_READ for entry in entries)
 
 
 def _is_selected(selection: Selection, entry: InstanceEntry) -> bool:

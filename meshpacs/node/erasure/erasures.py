@@ -97,7 +97,8 @@ class Erasures(Component):
             Unavailable: the mesh could not be asked, or the disk is failing.
         """
         selection = Selection(study_uid, frozenset(series), frozenset(instances))
-        executor, archive = self._context.executor, self._context.archive
+        executor = self._context.executor
+        archive = self._context.archive
         was_listed = self._context.node in await executor.read(archive.manifests, study_uid)
         try:
             return await self._erase(selection, reason, rejected=rejected, confirmed=confirmed)
@@ -111,7 +112,8 @@ class Erasures(Component):
 
         After a restore, that manifest would make the study seem to have been deleted here.
         """
-        archive, node = self._context.archive, self._context.node
+        archive = self._context.archive
+        node = self._context.node
         if any(uid == study_uid for _, uid, _ in archive.hidden.stages()):
             return  # it is being fetched
         own = archive.manifests(study_uid).get(node)
@@ -121,15 +123,16 @@ class Erasures(Component):
     async def _erase(
         self, selection: Selection, reason: str, *, rejected: bool, confirmed: bool
     ) -> EraseView:
-        study_uid, is_part = selection.study_uid, not selection.whole
+        study_uid = selection.study_uid
+        is_part = not selection.whole
         if not (rejected or is_part):
             self._holds.check_not_held(study_uid)
         located = await self._services.locate(study_uid)
         answers = await ask_manifests(
             self._context, self._services.manifest_store, study_uid, located.holders
         )
-        copies = {holder: len(each.held) for holder, each in answers.items()}
-        seen = [manifest for each in answers.values() for manifest in each.manifests]
+        copies = {holder: len(answer.held) for holder, answer in answers.items()}
+        seen = [manifest for answer in answers.values() for manifest in answer.manifests]
         if is_part and not rejected:
             seen += await self._hidden.holders_manifests(study_uid)
         plan = await self._context.executor.read(
@@ -141,7 +144,8 @@ class Erasures(Component):
         old = {*self._exchange.unsupporting, *self._exchange.overfull(self._context.node)}
         if not plan.is_known_to_all(self._context.node):
             old |= self._context.outdated_members()
-        name_of, traces = self._context.name_of, await self._traces.preview(plan)
+        name_of = self._context.name_of
+        traces = await self._traces.preview(plan)
         sent = await self.decisions.sent_results([study_uid])
         forwarded_to = await self.decisions.forwarded_to([study_uid])
         traces = replace(traces, has_results=sent.studies > 0, forwarded_to=forwarded_to)
@@ -169,7 +173,8 @@ class Erasures(Component):
         )
         if not confirmed:
             return view
-        kept_s = timegm(until.timetuple()) + 2 * 24 * 3600 if until else 0  # in any zone
+        # Two more days, so that the last day has ended in every time zone.
+        kept_s = timegm(until.timetuple()) + 2 * 24 * 3600 if until else 0
         if not rejected:
             await self.check_clock()
         async with self._signing:
@@ -179,7 +184,7 @@ class Erasures(Component):
                 await self._context.events.parts_erased.tell(plan.covered)
             await self._traces.sign([plan])
             notes = await self.sign(plan, reason, min(kept_s, END_OF_TIME_S))
-        waiting = any(self._state(each) is ErasureState.WAITING for each in notes)
+        waiting = any(self._state(signed) is ErasureState.WAITING for signed in notes)
         log.info("erasure_signed", study=study_uid, reason=reason, waiting=waiting)
         if waiting or not plan.covered:  # else it is audited when its images are hidden
             self._audit.note(Event.CHANGED, study_uid, detail=f"erasure signed: {reason}")
@@ -253,13 +258,16 @@ class Erasures(Component):
         For a whole study, the archive records the last erased manifest version before the note is
         signed, so that instances that arrive in between count as new.
         """
-        store, study_uid, node = self._store, plan.study_uid, self._context.node
-        digest, notes = store.digest(study_uid), []
+        store = self._store
+        study_uid = plan.study_uid
+        node = self._context.node
+        digest = store.digest(study_uid)
+        notes = []
         await store.name_study(study_uid)
         # Notes with equal times form one erasure, so this time must differ from earlier ones.
         earlier = store.table.notes.about(digest, Act.WITHDRAW)
         at_s = store.now_s
-        while any(each.note.at_s == at_s for each in earlier):
+        while any(signed.note.at_s == at_s for signed in earlier):
             at_s += 1
         for origin, names in plan.names.items():
             if origin == node and not names:
@@ -271,9 +279,9 @@ class Erasures(Component):
             for at in range(0, len(names) or 1, MOST_PARTS):
                 scope = erasure_scope(origin, names[at : at + MOST_PARTS])
                 notes.append(await write(digest, reason=reason, sealed=scope, at_s=at_s))
-        for each in notes if self._context.is_founder else ():
-            if self._state(each) is ErasureState.WAITING:
-                await store.write(Act.APPROVE, each.digest, as_founder=True)
+        for signed in notes if self._context.is_founder else ():
+            if self._state(signed) is ErasureState.WAITING:
+                await store.write(Act.APPROVE, signed.digest, as_founder=True)
         return notes
 
     def end_manifests(self, study_uids: Collection[str]) -> int:
@@ -283,14 +291,16 @@ class Erasures(Component):
         is restored from a backup would mistake this erasure for one that it has already applied,
         and the study's instances for new ones.
         """
-        archive, store, version = self._context.archive, self._store, 0
+        archive = self._context.archive
+        store = self._store
+        version = 0
         for uid in study_uids:
             self._services.manifest_store.signed(uid)
             newest, _ = archive.manifests(uid).get(self._context.node, (0, b""))
             version = max(version, newest + MANIFESTS_AHEAD)
-            for each in store.table.notes.about(store.digest(uid), Act.ERASE):
-                if each.note.by == self._context.node:
-                    version = max(version, each.note.number + 1)
+            for signed in store.table.notes.about(store.digest(uid), Act.ERASE):
+                if signed.note.by == self._context.node:
+                    version = max(version, signed.note.number + 1)
         for uid in study_uids:
             archive.hidden.note_erasure(uid, version)
         return version
@@ -326,7 +336,7 @@ class Erasures(Component):
             LocalFault: `which` is not the UID of such a study, or the id of its erasure.
         """
         views = await self.listing.with_returned(())
-        uid = next((each.study_uid for each in views if which in (each.study_uid, each.id)), None)
+        uid = next((view.study_uid for view in views if which in (view.study_uid, view.id)), None)
         if uid is None:
             raise LocalFault(
                 "This node has not received {which} again since its erasure.",
@@ -374,28 +384,37 @@ class Erasures(Component):
         `which` is the study's UID or an erasure's id. "expired" selects all erasures with that
         reason.
         """
-        digest, table = self._store.digest(which), self._store.table
+        digest = self._store.digest(which)
+        table = self._store.table
 
         def search() -> list[SignedNote]:
             single = self.listing.withdrawals()
-            if which == EraseReason.EXPIRED:  # of the batches only those that can still matter
+            # Batches are many, so only those that can still matter are read.
+            if which == EraseReason.EXPIRED:
                 recent = table.disk.batches(since_s=self._store.now_s - STOPPABLE_S)
                 whole = dict.fromkeys((*table.disk.unfinished(), *recent))
-                return [each for each in (*single, *whole) if each.note.reason == which]
-            named = {(e.note.about, e.note.at_s) for e in single if erasure_id(e) == which}
+                return [signed for signed in (*single, *whole) if signed.note.reason == which]
+            named = {
+                (signed.note.about, signed.note.at_s)
+                for signed in single
+                if erasure_id(signed) == which
+            }
             same = (
-                each
-                for each in single
-                if erasure_id(each) == which
-                or (each.note.act == Act.WITHDRAW and (each.note.about, each.note.at_s) in named)
+                signed
+                for signed in single
+                if erasure_id(signed) == which
+                or (
+                    signed.note.act == Act.WITHDRAW
+                    and (signed.note.about, signed.note.at_s) in named
+                )
             )
             return [*table.notes.about(digest, *WITHDRAWALS), *same, *self._in_batches(which)]
 
         found = await trio.to_thread.run_sync(
-            lambda: [each for each in search() if table.notes.state(each) in states]
+            lambda: [erasure for erasure in search() if table.notes.state(erasure) in states]
         )
         # A study that is erased and restricted stays restricted.
-        found = [each for each in found if each.note.act != Act.RESTRICT] or found
+        found = [erasure for erasure in found if erasure.note.act != Act.RESTRICT] or found
         if not found:
             raise LocalFault(
                 "There is no such erasure of {which}.", "`meshpacs erase --list` shows all."
@@ -409,8 +428,8 @@ class Erasures(Component):
         if not re.fullmatch("[0-9a-f]" * ID_CHARACTERS, which):
             return []
         found = self._store.table.disk.batches_beginning(bytes.fromhex(which)[:PREFIX_BYTES])
-        found += [each for batch in found for each in erasures_in(batch)]
-        return [each for each in found if erasure_id(each) == which]
+        found += [erasure for batch in found for erasure in erasures_in(batch)]
+        return [erasure for erasure in found if erasure_id(erasure) == which]
 
     def is_restricted(self, study_uid: str) -> bool:
         """Whether another clinic has restricted the study to itself."""
@@ -422,7 +441,9 @@ class Erasures(Component):
         notes = self._store.table.notes
         erasures = notes.about(self._store.digest(study_uid), *ERASURES)
         in_force = filter(notes.hides, erasures)
-        return any(map(notes.ends, erasures)) and all(parts_of(each.note) for each in in_force)
+        return any(map(notes.ends, erasures)) and all(
+            parts_of(erasure.note) for erasure in in_force
+        )
 
     def is_erased(self, study_uid: str) -> bool:
         """Whether the study was erased. It may have been stored again."""

@@ -47,14 +47,16 @@ class ExpiredStudies(Component):
         Raises:
             LocalFault: no retention period is configured, or the clock is wrong.
         """
-        context, notes = self._context, self._store.table.notes
+        context = self._context
+        notes = self._store.table.notes
         found = await self._retention.expired(study_uids)
-        expired = sorted({each.study_uid for each in found}.intersection(study_uids))
+        expired = sorted({study.study_uid for study in found}.intersection(study_uids))
         await self._erasures.check_clock()
         left = dict.fromkeys({*study_uids} - {*expired}, "Its retention period has not ended.")
         members = context.roster.members()
         older = [node for node in context.other_archives() if not members[node].takes_batches]
-        batched, decisions = False, self._erasures.decisions
+        batched = False
+        decisions = self._erasures.decisions
         sent = await decisions.sent_results(expired)
         for at in range(0, len(expired), MOST_STUDIES):
             uids = expired[at : at + MOST_STUDIES]
@@ -86,7 +88,8 @@ class ExpiredStudies(Component):
         self, study_uids: Sequence[str], left: dict[str, str], *, is_single: bool
     ) -> None:
         """Sign the erasure of up to `MOST_STUDIES` studies, and add those that stay to `left`."""
-        context, plans = self._context, list[ErasurePlan]()
+        context = self._context
+        plans = list[ErasurePlan]()
         for uid in study_uids:
             with _leaving(uid, left):
                 await self._retention.check(uid)  # checks each patient in the study
@@ -101,10 +104,10 @@ class ExpiredStudies(Component):
                 self._holds.check_not_held(plan.study_uid)  # again: one may have come meanwhile
                 if is_single:
                     await self._erasures.sign(plan, EraseReason.EXPIRED, 0)
-        plans = [each for each in plans if each.study_uid not in left]
+        plans = [plan for plan in plans if plan.study_uid not in left]
         if not is_single:
             await self._sign_batches(plans)
-        for plan in (each for each in plans if each.owners):
+        for plan in (plan for plan in plans if plan.owners):
             owners = ", ".join(map(context.name_of, plan.owners))
             left[plan.study_uid] = f"It stays until it is also erased by {owners}."
 
@@ -122,7 +125,8 @@ class ExpiredStudies(Component):
     async def _sign_batch(self, origin: NodeId, uids: Sequence[str], *, is_over: bool) -> None:
         if not uids:
             return
-        store, version = self._store, 0
+        store = self._store
+        version = 0
         if origin == self._context.node:
             version = await self._context.executor.write(self._erasures.end_manifests, uids)
         batch = await store.write(

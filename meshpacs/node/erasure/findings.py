@@ -63,17 +63,19 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
                 "Erase it again, or accept it with `meshpacs erase {uid} --keep`.",
                 uid=view.study_uid,
             )
-    receipts = [each for each in view.receipts if each.name != view.kept_by]
+    receipts = [receipt for receipt in view.receipts if receipt.name != view.kept_by]
     yield from naming("Hidden copies are kept for the legal hold of {names}.", view.held_by)
-    if not view.held_by and any(each.state not in ("deleted", "heard") for each in receipts):
+    if not view.held_by and any(receipt.state not in ("deleted", "heard") for receipt in receipts):
         condition = phrase(", if the owner has the study") if view.kept_by else ""
         yield phrase("Hidden copies are deleted on {day}{condition}.", day=day, condition=condition)
     for state in RECEIPTS:  # noqa: PLC0206 - the test of translations follows only subscripts
-        yield from naming(RECEIPTS[state], (each.name for each in receipts if each.state == state))
+        yield from naming(
+            RECEIPTS[state], (receipt.name for receipt in receipts if receipt.state == state)
+        )
     yield from naming(
         "Still shown: the instances that {names} has received, and all copies of these. Only the "
         "receiving clinic can restrict or erase them.",
-        (each.name for each in receipts if each.shows_own_part),
+        (receipt.name for receipt in receipts if receipt.shows_own_part),
     )
     yield from laboratory_findings(view.laboratories)
 

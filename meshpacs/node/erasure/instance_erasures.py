@@ -34,7 +34,9 @@ class InstanceErasures:
             study_uid, reason, instances=instances, rejected=rejected, confirmed=True
         )
         found = self._store.table.notes.about(self._store.digest(study_uid), *ERASURES)
-        return frozenset(e.digest for e in found if e.digest.hex()[:ID_CHARACTERS] in view.ids)
+        return frozenset(
+            erasure.digest for erasure in found if erasure.digest.hex()[:ID_CHARACTERS] in view.ids
+        )
 
     def in_force(self, digests: Collection[bytes]) -> list[bytes]:
         """The given notes that nobody has stopped."""

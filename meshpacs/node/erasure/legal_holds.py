@@ -39,7 +39,8 @@ class LegalHolds:
             LocalFault: no member that answered has it.
             Unavailable: the mesh could not be asked, or the disk is failing.
         """
-        digest, archive = self._store.digest(study_uid), self._context.archive
+        digest = self._store.digest(study_uid)
+        archive = self._context.archive
         here = await self._context.executor.read(archive.study_entries, study_uid)
         if not here and not self._store.table.notes.about(digest, *WITHDRAWALS):
             located = await locate_study(self._context, study_uid)
@@ -79,7 +80,10 @@ class LegalHolds:
         accepted = map(table.notes.acceptance, table.notes.handovers(hold.note.by))
         return self._context.node in table.notes.line_of(hold.note.by) and (
             hold.note.by == self._context.node
-            or all(e and table.learnt_s(e) + STOPPABLE_S <= self._store.now_s for e in accepted)
+            or all(
+                signed and table.learnt_s(signed) + STOPPABLE_S <= self._store.now_s
+                for signed in accepted
+            )
         )
 
     def is_held(self, study_uid: str) -> bool:
@@ -112,9 +116,12 @@ class LegalHolds:
         return await self._hold_views(found)
 
     async def _hold_views(self, found: Collection[SignedNote]) -> tuple[HoldView, ...]:
-        uids = await self._store.call(self._store.table.study_uids, [e.note.about for e in found])
+        uids = await self._store.call(
+            self._store.table.study_uids, [hold.note.about for hold in found]
+        )
         if any(hold.note.about not in uids for hold in found):  # another clinic placed the hold
-            archive, digest = self._context.archive, self._store.digest
+            archive = self._context.archive
+            digest = self._store.digest
             uids |= await self._context.executor.read(
                 lambda: {digest(uid): uid for uid in archive.study_uids()}
             )
@@ -126,8 +133,8 @@ class LegalHolds:
                 reason=hold.note.reason,
                 at_us=hold.note.at_s * SECOND,
                 erased=any(
-                    each.note.act != Act.RESTRICT
-                    for each in self._store.table.notes.erasures(hold.note.about)
+                    erasure.note.act != Act.RESTRICT
+                    for erasure in self._store.table.notes.erasures(hold.note.about)
                 ),
             )
             for hold in sorted(found, key=lambda hold: -hold.note.at_s)

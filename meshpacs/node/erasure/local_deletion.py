@@ -115,7 +115,8 @@ class LocalDeletion(Component):
         self, study_uid: str, entries: tuple[InstanceEntry, ...], holdings: Holdings
     ) -> Holdings:
         """Have holders verify their copies until each instance has one known undamaged copy."""
-        held, open_roots = dict(holdings.held), {entry.root for entry in entries}
+        held = dict(holdings.held)
+        open_roots = {entry.root for entry in entries}
         for holder in sorted(held.keys() - {self._context.node}):
             asked = open_roots.intersection(entry.root for entry in held[holder])
             good = await self._verified_by(holder, study_uid, asked)
@@ -131,14 +132,17 @@ class LocalDeletion(Component):
         archive = self._context.archive
         conflicts = await self._context.executor.read(archive.conflicts)
         aside = {(c.sop_uid, c.aside) for c in conflicts if c.study_uid == study_uid}
-        node, own_contents = self._context.node, contents_of(entries)
+        node = self._context.node
+        own_contents = contents_of(entries)
         copies = {
             holder: len(contents_of(held) & own_contents)
             for holder, held in holdings.held.items()
             if holder != node
         }
         elsewhere = holdings.elsewhere(node)
-        last_copies = tuple(e for e in entries if (e.sop_uid, e.content) not in elsewhere)
+        last_copies = tuple(
+            entry for entry in entries if (entry.sop_uid, entry.content) not in elsewhere
+        )
         view = DeleteView(
             study_uid=study_uid,
             deleted=False,
@@ -158,8 +162,10 @@ class LocalDeletion(Component):
         entries: tuple[InstanceEntry, ...],
         last_copies: tuple[InstanceEntry, ...],
     ) -> DeleteView:
-        study_uid, node = view.study_uid, self._context.node
-        archive, manifests = self._context.archive, self._fetch_services.manifest_store
+        study_uid = view.study_uid
+        node = self._context.node
+        archive = self._context.archive
+        manifests = self._fetch_services.manifest_store
         # A member that did not answer may hold copies. They can be fetched only as long as this
         # node's manifest lists them.
         lost = () if view.unheard else last_copies

@@ -52,24 +52,28 @@ class OlderHolders(Component):
             self._seen = state
 
     def _decided_studies(self) -> list[str]:
-        notes, digest = self._store.table.notes, self._store.digest
+        notes = self._store.table.notes
+        digest = self._store.digest
         uids = self._context.archive.studies_added_by(self._context.node)
         return [uid for uid in uids if notes.about(digest(uid), *study_notes.WITHDRAWALS)]
 
     async def _repeat(self, study_uid: str, older: Collection[NodeId]) -> None:
         """End this node's notes that hide too much, and sign those that are missing."""
-        store, node = self._store, self._context.node
-        study, notes = store.digest(study_uid), store.table.notes
+        store = self._store
+        node = self._context.node
+        study = store.digest(study_uid)
+        notes = store.table.notes
         shown, due = await self._context.executor.read(self._names, study_uid, older)
-        for each in notes.repeated(study):
-            if each.note.by != node or notes.ends(each):
+        for signed in notes.repeated(study):
+            if signed.note.by != node or notes.ends(signed):
                 continue
-            if shown.isdisjoint(parts_of(each.note)):
-                due.difference_update(parts_of(each.note))
+            if shown.isdisjoint(parts_of(signed.note)):
+                due.difference_update(parts_of(signed.note))
             else:
-                await store.write(Act.END, each.digest)
+                await store.write(Act.END, signed.digest)
                 self._exchange.contact()
-        names, at_s = sorted(due), store.now_s
+        names = sorted(due)
+        at_s = store.now_s
         for at in range(0, len(names), MOST_PARTS):
             scope = study_notes.erasure_scope(node, names[at : at + MOST_PARTS])
             await store.write(Act.WITHDRAW, study, reason=REPEATED, sealed=scope, at_s=at_s)
@@ -84,8 +88,12 @@ class OlderHolders(Component):
         restricting = ownership.restricting(study_uid).difference(older)
         parts = ownership.parts(study_uid)
         shown = {entry for owner in parts.keys() - restricting for entry in parts[owner]}
-        own = (e for e in self._manifests.stored(study_uid) if e.origin == self._context.node)
-        hidden = {entry for each in own for entry in added_entries(each)} - shown
+        own = (
+            manifest
+            for manifest in self._manifests.stored(study_uid)
+            if manifest.origin == self._context.node
+        )
+        hidden = {entry for manifest in own for entry in added_entries(manifest)} - shown
         return (
             {part_name(entry.sop_uid, entry.root) for entry in shown},
             {part_name(entry.sop_uid, entry.root) for entry in hidden},

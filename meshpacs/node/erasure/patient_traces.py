@@ -41,7 +41,8 @@ class PatientTraces(Component):
 
     async def preview(self, plan: ErasurePlan) -> TracesView:
         """The links, entries and work items that name a study's patients, and which would go."""
-        links, plans = self._patients.links, {plan.study_uid: plan}
+        links = self._patients.links
+        plans = {plan.study_uid: plan}
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
         items = await self._work_items.subjects()
         if not (entries or items or links.all() or links.rejected()):
@@ -49,34 +50,40 @@ class PatientTraces(Component):
         today = f"{datetime.now(UTC).astimezone():%Y%m%d}"
         is_whole = await self._context.executor.read(self._is_gone, plans, plan.study_uid)
         decisions: dict[PatientLink, bool] = {}
-        removed = {each: is_whole for each in entries if each.study_uid == plan.study_uid}
+        removed = {entry: is_whole for entry in entries if entry.study_uid == plan.study_uid}
         kept_items: set[str] = set()
         for person in await self._patients.people_in(plan.study_uid):
-            naming, patient = links.with_name_of(person.patient), person.patient
-            own = [each for each in entries if each.patient.number == patient.number]
+            naming = links.with_name_of(person.patient)
+            patient = person.patient
+            own = [entry for entry in entries if entry.patient.number == patient.number]
             own = [
-                each
-                for each in own
-                if compare(each.patient, patient, Ids.ONE_ISSUER).is_probable_and_no_twin
+                entry
+                for entry in own
+                if compare(entry.patient, patient, Ids.ONE_ISSUER).is_probable_and_no_twin
             ]
             own_items = {
-                uid: each.day
-                for uid, each in items.items()
-                if not (is_whole and each.study_uid == plan.study_uid)
-                and each.patient.number == patient.number
-                and compare(each.patient, patient, Ids.ONE_ISSUER).is_probable_and_no_twin
+                uid: item.day
+                for uid, item in items.items()
+                if not (is_whole and item.study_uid == plan.study_uid)
+                and item.patient.number == patient.number
+                and compare(item.patient, patient, Ids.ONE_ISSUER).is_probable_and_no_twin
             }
             is_last = (
                 bool(naming or own or own_items) and is_whole and await self._is_last(plans, person)
             )
-            decisions |= {each: is_last or decisions.get(each, False) for each in naming}
-            removed |= {e: removed.get(e, False) or (is_last and e.date < today) for e in own}
+            decisions |= {
+                decision: is_last or decisions.get(decision, False) for decision in naming
+            }
+            removed |= {
+                entry: removed.get(entry, False) or (is_last and entry.date < today)
+                for entry in own
+            }
             kept_items |= {uid for uid, day in own_items.items() if not is_last or day >= today}
         return TracesView(
             decisions_removed=sum(decisions.values()),
             decisions_kept=len(decisions) - sum(decisions.values()),
-            entries_removed=tuple(sorted(each.accession for each in removed if removed[each])),
-            entries_kept=tuple(sorted(each.accession for each in removed if not removed[each])),
+            entries_removed=tuple(sorted(entry.accession for entry in removed if removed[entry])),
+            entries_kept=tuple(sorted(entry.accession for entry in removed if not removed[entry])),
             work_items_kept=tuple(sorted(kept_items)),
         )
 
@@ -86,7 +93,8 @@ class PatientTraces(Component):
         Call it before the erasures are signed: the notes count only with them, so a crash in
         between does no harm.
         """
-        plans, erased = {each.study_uid: each for each in erasures}, self._decisions.erased_patients
+        plans = {erasure.study_uid: erasure for erasure in erasures}
+        erased = self._decisions.erased_patients
         people: dict[PatientErasure, list[Person]] = {}
         for uid in await self._context.executor.read(self._gone, plans, plans):
             for person in await self._with_former_ids(uid):
@@ -96,22 +104,24 @@ class PatientTraces(Component):
                         replace(person.study, record=record_of(former))
                     )
                     people[erased.describe(former, uid)] = [person, as_former]
-        for each, named in (await self._decisions.named_in_stores(people)).items():
-            if all([await self._is_last(plans, person) for person in people[each]]):
-                own = people[each][-1].patient
+        for erased_patient, named in (await self._decisions.named_in_stores(people)).items():
+            if all([await self._is_last(plans, person) for person in people[erased_patient]]):
+                own = people[erased_patient][-1].patient
                 of_twins = Reason.GIVEN_NAME, Reason.MISTYPED_GIVEN_NAME
-                twins = (e for e in named if compare(own, e, Ids.LINKED) in of_twins)
+                twins = (other for other in named if compare(own, other, Ids.LINKED) in of_twins)
                 spared = frozenset(mark for twin in twins for mark in erased.marks(twin))
-                await erased.sign([replace(each, spared=spared - each.marks)])
+                await erased.sign([replace(erased_patient, spared=spared - erased_patient.marks)])
 
     async def _with_former_ids(self, study_uid: str) -> list[Person]:
         """A study's patients, also as they were before a correction that gave them another ID."""
-        context, people = self._context, await self._patients.people_in(study_uid)
+        context = self._context
+        people = await self._patients.people_in(study_uid)
         rules = await context.executor.read(context.archive.correction, study_uid)
         former = []
         for person, rule in product(people, rules):
             study = replace(person.study, record={**person.study.record, **rule.old_values})
-            old, new = patient_in(study.record), person.patient
+            old = patient_in(study.record)
+            new = person.patient
             renumbered = replace(new, patient_name=old.patient_name, birth_date=old.birth_date)
             has_only_new_id = bool(new.patient_name) and renumbered == new
             is_same = has_only_new_id or compare(old, new, Ids.LINKED) is Reason.EQUAL
@@ -129,7 +139,9 @@ class PatientTraces(Component):
 
     def _is_gone(self, plans: Plans, study_uid: str) -> bool:
         """Whether nothing of a study is left after these erasures. Runs in a worker thread."""
-        left = {entry for each in self._ownership.origins(study_uid).values() for entry in each}
+        left = {
+            entry for entries in self._ownership.origins(study_uid).values() for entry in entries
+        }
         if plan := plans.get(study_uid):
             return not plan.owners and left <= {*plan.covered}
         # A holder may not have heard of an earlier erasure yet.

@@ -128,7 +128,9 @@ class RestrictedCopies(Component):
 
     async def _read(self, peer: NodeId, message: ReadHidden) -> HiddenPart:
         """Answer only an owner of a withheld study, and only with its own instances."""
-        table, study, offset = self._store.table, message.study, max(0, message.offset)
+        table = self._store.table
+        study = message.study
+        offset = max(0, message.offset)
         read = self._context.executor.read
         if study == WITHOUT_CONSENT:
             return HiddenPart("", (await self._withheld_from(peer))[offset : offset + PART_BYTES])
@@ -152,21 +154,22 @@ class RestrictedCopies(Component):
         """The signed manifests that list a member's part of a study, or additions to it."""
         self._manifests.signed(study_uid)  # lists the newest additions
         signers = {
-            each.origin
-            for each in self._manifests.stored(study_uid)
-            if any(self._ownership.owner_of(share.origin) == owner for share in shares(each))
+            manifest.origin
+            for manifest in self._manifests.stored(study_uid)
+            if any(self._ownership.owner_of(share.origin) == owner for share in shares(manifest))
         }
         archive = self._context.archive
         stored = archive.manifests(study_uid)
         rows = (row for origin, (_, row) in stored.items() if origin in signers)
-        signed = tuple(each for row in rows for each in read_stored(row))
+        signed = tuple(packed for row in rows for packed in read_stored(row))
         roots = {entry.root for entry in archive.study_entries(study_uid)}
         roots.update(archive.hidden.files(self._store.digest(study_uid).hex()))
         return self._manifests.with_bits(signed, lambda entry: entry.root in roots)
 
     async def _withheld_from(self, peer: NodeId) -> bytes:
         """The digests of the studies that lack consent here and are partly owned by a member."""
-        context, store = self._context, self._store
+        context = self._context
+        store = self._store
 
         def is_shared(study_uid: str) -> bool:
             return peer in self._ownership.known_owners(study_uid)
@@ -184,10 +187,13 @@ class RestrictedCopies(Component):
             raise PeerFault("It asks to confirm too many contents.")
         if message.study_uid in self._context.events.being_deleted:
             return Held(())
-        archive, study = self._context.archive, self._store.digest(message.study_uid)
+        archive = self._context.archive
+        study = self._store.digest(message.study_uid)
         restrictions = self._store.table.notes.restrictions(study)
         is_withheld = message.study_uid in await self._gate.withheld(CopyHolder(peer))
-        if is_withheld and not any(self._has_hidden(peer, each) for each in restrictions):
+        if is_withheld and not any(
+            self._has_hidden(peer, restriction) for restriction in restrictions
+        ):
             return Held(())
 
         def verified() -> tuple[Digest, ...]:
@@ -239,7 +245,8 @@ class RestrictedCopies(Component):
                     self._whole[study, holder] = state
                     continue
             self._asked[study, holder] = trio.current_time(), table.compared_s(holder)
-            work, connections = partial(self._fetch, study), self._context.connections
+            work = partial(self._fetch, study)
+            connections = self._context.connections
             found = await ask_members(connections, [holder], work, inf, "holder_silent")
             if isinstance(fetched := found[holder], NoAnswer):
                 continue
@@ -252,14 +259,17 @@ class RestrictedCopies(Component):
 
     def _receipts_with_additions(self, study: Digest, holder: NodeId) -> set[Digest]:
         notes = self._store.table.notes
-        receipts = (notes.receipt(each, holder) for each in notes.restrictions(study))
+        receipts = (notes.receipt(restriction, holder) for restriction in notes.restrictions(study))
         return {
-            each.digest for each in receipts if each and each.note.reason in (ADDITIONS, OWN_PART)
+            receipt.digest
+            for receipt in receipts
+            if receipt and receipt.note.reason in (ADDITIONS, OWN_PART)
         }
 
     async def _get_from_owners(self, study_uid: str) -> None:
         """For a study that a user opens, fetch this clinic's part from owners that withhold it."""
-        study, now_s = self._store.digest(study_uid), trio.current_time()
+        study = self._store.digest(study_uid)
+        now_s = trio.current_time()
         unconsented = [node for node, studies in self._unconsented.items() if study in studies]
         owners = [
             owner
@@ -288,9 +298,11 @@ class RestrictedCopies(Component):
     async def own_manifests(self, link: Link) -> AsyncGenerator[tuple[str, StudyManifests], None]:
         """This clinic's manifests of the studies that the link's peer withholds."""
         notes = self._store.table.notes
-        for each in notes.all(Act.RESTRICT):
-            is_its = self._ownership.owner_of(each.note.by) == link.peer and not notes.ends(each)
-            if is_its and (found := await self._manifests_at(link, each.note.about)):
+        for restriction in notes.all(Act.RESTRICT):
+            is_its = self._ownership.owner_of(restriction.note.by) == link.peer and not notes.ends(
+                restriction
+            )
+            if is_its and (found := await self._manifests_at(link, restriction.note.about)):
                 yield found
         await self._ask_unconsented(link)
         for study in sorted(self._unconsented[link.peer]):
@@ -298,14 +310,16 @@ class RestrictedCopies(Component):
                 yield found
 
     async def _ask_opt_in_members(self) -> None:
-        notes, context = self._store.table.notes, self._context
-        signers = {each.note.by for each in notes.all(Act.OPT_IN) if not notes.ends(each)}
+        notes = self._store.table.notes
+        context = self._context
+        signers = {signed.note.by for signed in notes.all(Act.OPT_IN) if not notes.ends(signed)}
         members = [node for node in context.other_archives() if node in signers]
         await ask_members(context.connections, members, self._ask_unconsented, inf, "holder_silent")
 
     async def _ask_unconsented(self, link: Link) -> None:
         parts = await _consistent_parts(link, WITHOUT_CONSENT)
-        data, size = b"".join(part.data for part in parts), len(WITHOUT_CONSENT)
+        data = b"".join(part.data for part in parts)
+        size = len(WITHOUT_CONSENT)
         digests = (data[at : at + size] for at in range(0, len(data), size))
         self._unconsented[link.peer] = {*map(Digest, digests)}
 
@@ -316,7 +330,7 @@ class RestrictedCopies(Component):
         holders = [
             holder
             for holder in self._context.other_archives()
-            if any(self._has_hidden(holder, each) for each in restrictions)
+            if any(self._has_hidden(holder, restriction) for restriction in restrictions)
         ]
 
         async def ask(link: Link) -> tuple[Manifest, ...]:
@@ -327,16 +341,19 @@ class RestrictedCopies(Component):
 
         connections = self._context.connections
         answers = await ask_members(connections, holders, ask, MANIFESTS_S, "holder_silent")
-        return [each for some in answers.values() if isinstance(some, tuple) for each in some]
+        return [
+            manifest for some in answers.values() if isinstance(some, tuple) for manifest in some
+        ]
 
     def _hidden_elsewhere(self) -> dict[tuple[Digest, NodeId], int]:
-        notes, others = self._store.table.notes, self._context.other_archives()
+        notes = self._store.table.notes
+        others = self._context.other_archives()
         return {
-            (each.note.about, holder): count
-            for each in notes.all(Act.RESTRICT)
-            if self._ownership.is_ours(each.note.by) and not notes.ends(each)
+            (signed.note.about, holder): count
+            for signed in notes.all(Act.RESTRICT)
+            if self._ownership.is_ours(signed.note.by) and not notes.ends(signed)
             for holder in others
-            if (count := self._has_hidden(holder, each))
+            if (count := self._has_hidden(holder, signed))
         }
 
     def _is_whole(self, study_uid: str, least: int) -> bool:
@@ -386,8 +403,10 @@ class RestrictedCopies(Component):
 
     async def _fetch_instance(self, link: Link, study_uid: str, entry: InstanceEntry) -> bool:
         """Store an instance if the holder has it as the manifest lists it."""
-        archive, write = self._context.archive, self._context.executor.write
-        study, most = self._store.digest(study_uid), entry.size_bytes + MAX_FILE_META_BYTES
+        archive = self._context.archive
+        write = self._context.executor.write
+        study = self._store.digest(study_uid)
+        most = entry.size_bytes + MAX_FILE_META_BYTES
         create = partial(archive.write_instance, came_from="restored", study_uid=study_uid)
         stored = await write(partial(self._manifests.stored, study_uid))
         is_own = any(m.origin == self._context.node and entry in m.entries for m in stored)

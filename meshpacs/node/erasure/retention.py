@@ -13,7 +13,8 @@ from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.query import Query, Row
 
-STUDY_DATE, BIRTH_DATE = tag_of("StudyDate"), tag_of("PatientBirthDate")
+STUDY_DATE = tag_of("StudyDate")
+BIRTH_DATE = tag_of("PatientBirthDate")
 
 
 def keep_until(record: Record, years: int, birthday: int) -> date | None:
@@ -21,7 +22,8 @@ def keep_until(record: Record, years: int, birthday: int) -> date | None:
 
     `birthday`: studies of minors must be kept until this birthday at least.
     """
-    made, born = _day(text_of(record, STUDY_DATE)), _day(text_of(record, BIRTH_DATE))
+    made = _day(text_of(record, STUDY_DATE))
+    born = _day(text_of(record, BIRTH_DATE))
     if made is None:
         return None
     until = _after(made, years)
@@ -78,7 +80,8 @@ class Retention:
 
         A study without a date counts as made today.
         """
-        config, today = self._context.config.config, self._today()
+        config = self._context.config.config
+        today = self._today()
         period = config.retention_years, config.retention_birthday
         days = (
             keep_until(row.record, *period)
@@ -103,7 +106,8 @@ class Retention:
 
     async def kept_until(self, study_uid: str) -> str:
         """The last day of a study's retention period as YYYY-MM-DD; empty if none is known."""
-        config, archive = self._context.config.config, self._context.archive
+        config = self._context.config.config
+        archive = self._context.archive
         if not config.retention_years:
             return ""
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
@@ -127,10 +131,11 @@ class Retention:
                 "No retention period is configured.", "Set years under [retention] in config.toml."
             )
         found = await self._context.executor.read(lambda: list(self._expired(among)))
-        return tuple(sorted(found, key=lambda each: (each.kept_until, each.study_uid)))
+        return tuple(sorted(found, key=lambda study: (study.kept_until, study.study_uid)))
 
     def _expired(self, among: Collection[str] | None) -> Iterator[ExpiredView]:
-        archive, config = self._context.archive, self._context.config.config
+        archive = self._context.archive
+        config = self._context.config.config
         today = self._today()
         old = (STUDY_DATE, (f"-{_after(today, -config.retention_years):%Y%m%d}",))
         if among is None:

@@ -34,9 +34,10 @@ def withdrawn_results(
     notes: StudyNotes, study: Digest, manifests: Iterable[Manifest]
 ) -> WithdrawnResults:
     """The undecided results in other clinics' manifests that follow a note of another origin."""
-    confirmed, presumed = set[InstanceEntry](), set[InstanceEntry]()
+    confirmed = set[InstanceEntry]()
+    presumed = set[InstanceEntry]()
     for manifest in manifests:
-        series = {each.series_uid for each in manifest.additions or () if not each.owners}
+        series = {series.series_uid for series in manifest.additions or () if not series.owners}
         results = {entry for entry in manifest.entries if entry.series_uid in series}
         for erasure in notes.erasures(study) if results else ():
             if parts_of(erasure.note) or origin_of(erasure.note) == manifest.origin:

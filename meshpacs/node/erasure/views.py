@@ -72,7 +72,7 @@ class Laboratories(Frozen):
 
     @classmethod
     def union(cls, parts: Iterable["Laboratories"]) -> "Laboratories":
-        columns = zip(*((each.unconfirmed, each.unreachable) for each in parts), strict=True)
+        columns = zip(*((part.unconfirmed, part.unreachable) for part in parts), strict=True)
         return cls(*(tuple(sorted(set().union(*column))) for column in columns))
 
 

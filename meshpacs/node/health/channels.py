@@ -107,10 +107,12 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
     message["Message-ID"] = make_msgid(domain=sender.partition("@")[2])
     message.set_content("\n\n".join(_lines(new, over, "\n")) + "\n")
     server = mail_server(config.notify_smtp)
-    host, port = server.hostname or "", server.port or SMTP_PORTS[server.scheme]
+    host = server.hostname or ""
+    port = server.port or SMTP_PORTS[server.scheme]
     tls = _tls(config)
     if is_loopback(host):  # no network in between; a fresh Postfix is self-signed
-        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
     try:
         with (
             smtplib.SMTP_SSL(host, port, timeout=SEND_S, context=tls)
@@ -241,7 +243,8 @@ def post_event(config: Config, address: str, body: bytes, headers: Mapping[str, 
         NotPosted: there is no connection.
         Unavailable: the answer is no success. Its text is left out, as it may name the patient.
     """
-    url, headers = urlsplit(address), {"Content-Type": "application/json", **headers}
+    url = urlsplit(address)
+    headers = {"Content-Type": "application/json", **headers}
     try:
         _post(config, url, body, headers, is_direct=url.scheme == "http")  # a proxy could read it
     except HTTPError as answer:

@@ -16,7 +16,7 @@ def may_begin(problem: Problem, view: ClinicsView | None) -> bool:
     """
     if view is None or not isinstance(problem, ClinicProblem):
         return True
-    rows = [each for each in view.clinics if each.name == problem.clinic]
+    rows = [clinic for clinic in view.clinics if clinic.name == problem.clinic]
     if problem.kind in _VERDICT_KINDS:
         return any(row.level is not None for row in rows)
     return not any(row.before_start and k.kind == problem.kind for row in rows for k in row.kinds)
@@ -36,7 +36,7 @@ def is_out_of_sight(problem: Problem, view: ClinicsView | None) -> bool:
     """
     if view is None or not isinstance(problem, ClinicProblem) or not problem.reporters:
         return False
-    if any((each.clinic, each.kind) == (problem.clinic, problem.kind) for each in view.unlisted):
+    if any((other.clinic, other.kind) == (problem.clinic, problem.kind) for other in view.unlisted):
         return True
     return any(row.name == problem.clinic and row.state is ReportState.OFF for row in view.clinics)
 
@@ -53,6 +53,6 @@ def is_resolved(problem: Problem, view: ClinicsView | None) -> bool:
     return any(
         clinic.name == problem.clinic
         and clinic.last_level is not None
-        and all(each.kind != problem.kind for each in clinic.kinds)
+        and all(other.kind != problem.kind for other in clinic.kinds)
         for clinic in view.clinics
     )

@@ -92,12 +92,12 @@ def clinics_view(
     here = _problems_here(own, own_troubles, others)
     return ClinicsView(
         level=max(
-            [each.level for each in (*here, *troubles)]
+            [problem.level for problem in (*here, *troubles)]
             + [r.last_level or Health.FINE for r in rows]
         ),
         complete=all(
-            each.known and each.state in (ReportState.CURRENT, ReportState.OFF)
-            for each in (own, *others)
+            clinic.known and clinic.state in (ReportState.CURRENT, ReportState.OFF)
+            for clinic in (own, *others)
         ),
         clinics=rows,
         own_troubles=here,
@@ -112,7 +112,7 @@ def _problems_here(
 ) -> tuple[Problem, ...]:
     """The problems of this node's last assessment, and those that it cannot have yet."""
     listed = {problem.identity for problem in assessed}
-    findings = dict.fromkeys(each.seen.finding for each in others if each.seen)
+    findings = dict.fromkeys(clinic.seen.finding for clinic in others if clinic.seen)
     newer = [p for p in findings if p.level is not Health.FINE and p.identity not in listed]
     if Subject(ProblemKind.CHECKS) in own.levels():
         words = kind_words(ProblemKind.CHECKS)
@@ -130,13 +130,15 @@ def _row(clinic: Clinic) -> ClinicView:
     )
     if clinic.known is None:
         return row
-    health, at_us = clinic.known.health, clinic.known.at_us
+    health = clinic.known.health
+    at_us = clinic.known.at_us
     kinds = tuple(
         KindView(kind_name(subject.kind), kind_words(subject.kind).label, level)
         for subject, level in clinic.levels().items()
         if subject.is_own
     )
-    level, days = max((kind.level for kind in kinds), default=Health.FINE), health.full_days
+    level = max((kind.level for kind in kinds), default=Health.FINE)
+    days = health.full_days
     return replace(
         row,
         summary=row.summary or LEVEL_WORDS[level],
@@ -156,7 +158,8 @@ def _row(clinic: Clinic) -> ClinicView:
 
 def _own_problems(clinic: Clinic, now_us: Micros) -> Iterator[ClinicProblem]:
     """Report a clinic's own problems, except the one that the verdict on it has."""
-    in_verdict, age = clinic.seen and KIND_OF_VERDICT.get(clinic.seen.verdict), ""
+    in_verdict = clinic.seen and KIND_OF_VERDICT.get(clinic.seen.verdict)
+    age = ""
     if clinic.known and clinic.state is not ReportState.CURRENT:
         age = phrase("Last reported: {time}.", time=time_of(clinic.known.at_us, now_us))
     for subject, level in clinic.levels().items():
@@ -168,7 +171,8 @@ def _shared_problems(
     own: Clinic, others: Sequence[Clinic]
 ) -> tuple[list[ClinicProblem], list[ClinicProblem]]:
     """Each problem with a third clinic or the mesh, once: those to list, and the unlisted ones."""
-    names, seen_here = {each.node: each.name for each in (own, *others)}, own.levels()
+    names = {clinic.node: clinic.name for clinic in (own, *others)}
+    seen_here = own.levels()
     unwell = {c.node for c in others if c.seen and c.seen.finding.level is not Health.FINE}
 
     def is_listed(subject: Subject, reporter: Clinic) -> bool:
@@ -190,12 +194,13 @@ def _shared_problems(
         for subject in clinic.levels():
             if not subject.is_own:
                 reporters.setdefault(subject, []).append(clinic)
-    listed, unlisted = [], []
+    listed = []
+    unlisted = []
     for subject, clinics in reporters.items():
-        if by := [each.name for each in clinics if is_listed(subject, each)]:
+        if by := [clinic.name for clinic in clinics if is_listed(subject, clinic)]:
             listed.append(reported(subject, by))
         else:
-            unlisted.append(reported(subject, [each.name for each in clinics]))
+            unlisted.append(reported(subject, [clinic.name for clinic in clinics]))
     return listed, unlisted
 
 
@@ -209,7 +214,7 @@ def _problem(level: Health, kind: int, *, name: str, detail: str, fix_at: str) -
 
 def _notes(own: Clinic, others: Sequence[Clinic]) -> Iterator[Problem]:
     def having(*states: ReportState) -> str:
-        return ", ".join(each.name for each in (own, *others) if each.state in states)
+        return ", ".join(clinic.name for clinic in (own, *others) if clinic.state in states)
 
     if names := having(ReportState.REFUSED):
         yield Problem(

@@ -45,7 +45,7 @@ class ClinicsHealth(Component):
 
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.clinics_health, tuple[KnownHealth, ...])
-        self._known = {each.node: each for each in self._file.now}
+        self._known = {report.node: report for report in self._file.now}
         self._before_start = {*self._known}
         """The members whose last report is still the one from the file."""
         self._states: dict[NodeId, ReportState] = {}
@@ -75,7 +75,9 @@ class ClinicsHealth(Component):
         return await self._view(await self._sharing.own_report(), ())
 
     async def _view(self, report: HealthReport, silent: Collection[NodeId]) -> ClinicsView:
-        context, latest, others = self._context, self._health.latest, []
+        context = self._context
+        latest = self._health.latest
+        others = []
         for peer in await self._status.peers():
             state = self._state(peer, is_silent=peer.node in silent)
             known = self._known.get(peer.node) if self._reports(peer.node) else None
@@ -116,7 +118,8 @@ class ClinicsHealth(Component):
 
     async def _ask(self, nodes: Collection[NodeId], wait_s: float) -> list[NodeId]:
         """Ask members, and note their reports. Return those that have not answered."""
-        context, query = self._context, AskHealth()
+        context = self._context
+        query = AskHealth()
         if founder := context.stored_identity.founder:
             proof = founder.sign(health_sharing.FOUNDER_CONTEXT, context.roster.mesh, context.node)
             query = AskHealth(founder.public, proof)
@@ -150,7 +153,8 @@ class ClinicsHealth(Component):
             self._states[node] = ReportState.REFUSED
             self._known.pop(node, None)
         elif known := self._known_from(node, report):
-            self._states[node], self._known[node] = ReportState.CURRENT, known
+            self._states[node] = ReportState.CURRENT
+            self._known[node] = known
             self._before_start.discard(node)
         else:  # the member sends its report as soon as it has one
             self._states[node] = ReportState.PENDING
@@ -172,11 +176,13 @@ class ClinicsHealth(Component):
 
         A founder asks all, because they know it as a founder only by its proof.
         """
-        self._known = {node: each for node, each in self._known.items() if self._reports(node)}
-        is_founder, now_s, due = self._context.is_founder, trio.current_time(), []
+        self._known = {node: report for node, report in self._known.items() if self._reports(node)}
+        is_founder = self._context.is_founder
+        now_s = trio.current_time()
+        due = []
         seen = await self._monitor.observe() if is_founder or self._known else {}
-        for node, each in seen.items():
-            if each.condition in ABSENT or not self._reports(node):
+        for node, member in seen.items():
+            if member.condition in ABSENT or not self._reports(node):
                 self._states.pop(node, None)
                 self._due_s.pop(node, None)
             elif (is_founder or node in self._known) and now_s >= self._due_s.get(node, -inf):
@@ -189,7 +195,7 @@ class ClinicsHealth(Component):
         await self._write()
 
     async def _write(self) -> None:
-        known = tuple(each for node, each in self._known.items() if self._reports(node))
+        known = tuple(report for node, report in self._known.items() if self._reports(node))
         if known != self._file.now:
             with logged("clinics_health_not_written"):
                 await trio.to_thread.run_sync(self._file.write, known)

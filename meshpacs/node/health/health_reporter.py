@@ -86,7 +86,8 @@ class HealthReporter(Component):
         if status.archive.disk is not DiskState.STUCK:
             with trio.move_on_after(CHECK_S), suppress(MeshError):  # `status` reports errors
                 await self._context.executor.read(self._read_figures)
-        peers, copies = await self._status.peers(), await self._copies.overview()
+        peers = await self._status.peers()
+        copies = await self._copies.overview()
         erasures: Sequence[ErasureView] = ()
         returned: Sequence[ErasureView] = ()
         with suppress(MeshError):  # `status` reports errors of the disk
@@ -148,9 +149,13 @@ def unsettled_kinds(
 
 def _codes(troubles: Sequence[Problem], kinds: ProblemKinds) -> tuple[ProblemCode, ...]:
     """One code for each kind and member, with its worst level; the clinic's own come first."""
-    levels = {kinds.of(each): each.level for each in sorted(troubles, key=lambda p: p.level)}
-    subjects = sorted(levels, key=lambda each: (each.about or b"", each.kind))[:MAX_PROBLEM_CODES]
-    return tuple(ProblemCode(each.kind, levels[each], each.about) for each in subjects)
+    levels = {
+        kinds.of(problem): problem.level for problem in sorted(troubles, key=lambda p: p.level)
+    }
+    subjects = sorted(levels, key=lambda subject: (subject.about or b"", subject.kind))[
+        :MAX_PROBLEM_CODES
+    ]
+    return tuple(ProblemCode(subject.kind, levels[subject], subject.about) for subject in subjects)
 
 
 def assess(

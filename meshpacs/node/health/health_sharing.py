@@ -33,20 +33,27 @@ from meshpacs.node.health.verdicts import ABSENT
 
 FOUNDER_CONTEXT = b"meshpacs/health/1"
 
-AUTO, FOUNDERS = "auto", "founders"
-"""The entries of `health.share` that are not names."""
+# The entries of `health.share` that are not names
+AUTO = "auto"
+FOUNDERS = "founders"
 
 LOOK_S = 15.0
 """Poll interval in seconds for due assessments and reports. Polling itself sends nothing."""
 
-ASSESS_S, OVERDUE_S = 55.0, 45.0
-"""Seconds for which an assessment is valid, and after which an unfinished one is a problem."""
+ASSESS_S = 55.0
+"""Seconds for which an assessment is valid."""
+
+OVERDUE_S = 45.0
+"""Seconds after which an unfinished assessment is a problem."""
 
 WAIT_S = 1.0
 """Seconds that an answer waits for an assessment that is due."""
 
-FIGURES_S, REPEAT_S = 3600.0, 6 * 3600.0
-"""Seconds until a report is sent in which only figures have changed, or nothing."""
+FIGURES_S = 3600.0
+"""Seconds until a report is sent in which only figures have changed."""
+
+REPEAT_S = 6 * 3600.0
+"""Seconds until an unchanged report is sent again."""
 
 RETRY_S = 15.0, 300.0
 """The first and the longest pause after a failed exchange with a member that seems online."""
@@ -81,7 +88,8 @@ class HealthSharing(Component):
 
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.health_readers, _Stored)
-        self._founders, self._informed = dict(self._file.now.founders), {*self._file.now.informed}
+        self._founders = dict(self._file.now.founders)
+        self._informed = {*self._file.now.informed}
         self._readers: dict[NodeId, _Reader] = {}
         self._due_s = inf
         """Since when an assessment has been wanted, in trio's clock."""
@@ -90,7 +98,8 @@ class HealthSharing(Component):
         self._context.requests.serve_opened(AskHealth, self._answer)
 
     def _may_see(self, node: NodeId) -> bool:
-        context, config = self._context, self._context.config.config
+        context = self._context
+        config = self._context.config.config
         if node == context.node or node not in context.roster.members():
             return False
         entries = {entry.strip().casefold() for entry in config.health_share}
@@ -121,7 +130,8 @@ class HealthSharing(Component):
             self._due_s = min(self._due_s, trio.current_time())
             with trio.move_on_after(wait_s), suppress(Bug):  # the report says so
                 await self.assessor.catch_up()
-        latest, age_s = self._health.latest, self._age_s()
+        latest = self._health.latest
+        age_s = self._age_s()
         if trio.current_time() - self._due_s > OVERDUE_S:
             health = latest.health if latest else ClinicHealth(())
             overdue = ProblemCode(ProblemKind.CHECKS, Health.DEGRADED)
@@ -150,13 +160,16 @@ class HealthSharing(Component):
         return await self.own_report()
 
     async def _answer(self, link: Link) -> None:
-        roster, node, query = self._context.roster, link.peer, await link.receive()
+        roster = self._context.roster
+        node = link.peer
+        query = await link.receive()
         assert isinstance(query, AskHealth)
         if query.founder in roster.state.founders and verify(
             query.founder, FOUNDER_CONTEXT, roster.mesh, node, query.signature
         ):
             self._founders[node] = query.founder
-        report, reader = await self._report_for(node), self._readers.get(node)
+        report = await self._report_for(node)
+        reader = self._readers.get(node)
         if reader and reader.sent and _essence(reader.sent) != _essence(report):
             reader.sent = None  # answers are not acknowledged, so the member may have either
         self.worker.wake()
@@ -187,13 +200,15 @@ class HealthSharing(Component):
             report = await self._report_for(node)
             if not is_due(report, reader.sent, trio.current_time() - reader.sent_s):
                 return
-            reader.sent, reader.sent_s = report, trio.current_time()
+            reader.sent = report
+            reader.sent_s = trio.current_time()
             answers = await ask_members(
                 self._context.connections, [node], lambda link: request(link, report, HealthNoted),
                 ANSWER_S, "health_unheard",
             )  # fmt: skip
             if answers[node] is NoAnswer.SILENT:
-                reader.sent, pause_s = None, reader.pause_s
+                reader.sent = None
+                pause_s = reader.pause_s
             elif reader.sent == REFUSAL:
                 self._informed.discard(node)
             reader.pause_s = min(max(RETRY_S[0], 2 * pause_s), RETRY_S[1])

@@ -37,8 +37,17 @@ EVENTS_PER_NAME = 20
 OUTAGE_MINUTES = 5
 """Consecutive missed minutes after which an absence is recorded as an event."""
 
-LOOK_S, MINUTE_S, WRITE_S, STORAGE_S = 10, 60, 600, 3600
-"""Seconds between polls of events, polls of members, writes without an event, and counts."""
+LOOK_S = 10
+"""Seconds between polls of events."""
+
+MINUTE_S = 60
+"""Seconds between polls of members."""
+
+WRITE_S = 600
+"""Seconds between writes if there is no event."""
+
+STORAGE_S = 3600
+"""Seconds between counts of the storage in use."""
 
 RATE_S = 2.0
 """The shortest time over which a transfer rate is measured."""
@@ -75,7 +84,8 @@ class MeshHistory:
         self._traffic: deque[tuple[float, dict[NodeId, tuple[int, int]]]] = deque(maxlen=2)
         """The last two readings of all members' bytes in and out."""
         self._file = JsonFile(context.home.history, _History)
-        self._steps, self._is_written = 0, True
+        self._steps = 0
+        self._is_written = True
         self.worker = Worker(
             "history", self._record, LOOK_S, delay_s=LOOK_S, on_stop=self._write_last, stop_s=STOP_S
         )
@@ -85,8 +95,8 @@ class MeshHistory:
         self._history = await trio.to_thread.run_sync(lambda: self._file.now)
         self._outages.restore(self._history.outages, self._context.roster.members())
         # After a restart, this process still remembers events that the file has.
-        stored = {(each.at_us, each.name) for each in self._history.events}
-        taken = (each.number for each in recent_events(0) if (each.at_us, each.name) in stored)
+        stored = {(event.at_us, event.name) for event in self._history.events}
+        taken = (event.number for event in recent_events(0) if (event.at_us, event.name) in stored)
         self._last_event = max(taken, default=0)
 
     async def _record(self) -> None:
@@ -109,7 +119,8 @@ class MeshHistory:
         await self._write()
 
     async def _write(self) -> bool:
-        now, self._has_new_events = self._history, False
+        now = self._history
+        self._has_new_events = False
         members = {day: dict(some) for day, some in now.members.items()}
         now.outages = self._stored_outages()
         copy = _History(members, dict(now.storage), list(now.events), now.outages)
@@ -128,7 +139,7 @@ class MeshHistory:
     def note_minute(self, peers: Sequence[PeerView]) -> None:
         """Count a minute for each member whose state is known."""
         self._rates(peers)
-        known = [each for each in peers if each.verdict not in (Verdict.UNKNOWN, Verdict.SUSPENDED)]
+        known = [peer for peer in peers if peer.verdict not in (Verdict.UNKNOWN, Verdict.SUSPENDED)]
         online = {peer: peer.state is not PeerState.UNREACHABLE for peer in known}
         if sum(peer.expected for peer in online) > 1 and not any(online.values()):
             online = {}  # more likely this node is cut off than all others
@@ -137,7 +148,8 @@ class MeshHistory:
         _count(day, self._context.node, "online")
         for peer, is_online in online.items():
             is_missed = peer.expected and peer.verdict in (Verdict.SILENT, Verdict.STOPPED)
-            _count(day, peer.node, "online" if is_online else ("closed", "missed")[is_missed])
+            absence = "missed" if is_missed else "closed"
+            _count(day, peer.node, "online" if is_online else absence)
             if is_missed and not is_online:
                 self._missed[peer.node] += 1
                 if self._missed[peer.node] == OUTAGE_MINUTES:
@@ -161,7 +173,8 @@ class MeshHistory:
 
     def note_storage(self, status: StatusView, copies: CopiesView) -> None:
         """Record today's copies and space."""
-        self._counted_s, archive = trio.current_time(), status.archive
+        self._counted_s = trio.current_time()
+        archive = status.archive
         self._history.storage[self._today().isoformat()] = history_views.StorageView(
             copies.studies, copies.owed, archive.bytes, copies.held_bytes, copies.cache.bytes,
             archive.disk_free_bytes,
@@ -171,7 +184,8 @@ class MeshHistory:
     def _take_events(self) -> None:
         events = self._history.events
         for event in recent_events(self._last_event):
-            self._last_event, self._has_new_events = event.number, True
+            self._last_event = event.number
+            self._has_new_events = True
             # By name, as the roster may forget a member that has left.
             names = {short(node): name for node, name in self._context.names().items()}
             fields = dict(event.fields)
@@ -180,16 +194,18 @@ class MeshHistory:
             if "peer" in fields:
                 fields["peer"] = names.get(str(fields["peer"]), fields["peer"])
             events.append(history_views.EventView(event.at_us, event.name, fields, event.user))
-            same = [each for each in events if each.name == event.name]
+            same = [other for other in events if other.name == event.name]
             if len(same) > EVENTS_PER_NAME:
                 events.remove(same[0])
 
     def _rates(self, peers: Sequence[PeerView]) -> dict[NodeId, tuple[int, int]]:
         """Bytes per second from and to each member, between the last two readings."""
-        now_s, traffic = trio.current_time(), self._traffic
+        now_s = trio.current_time()
+        traffic = self._traffic
         if not traffic or now_s - traffic[-1][0] >= RATE_S:
             traffic.append((now_s, {peer.node: (peer.bytes_in, peer.bytes_out) for peer in peers}))
-        (first_s, first), (last_s, last) = traffic[0], traffic[-1]
+        (first_s, first) = traffic[0]
+        (last_s, last) = traffic[-1]
 
         def rate(node: NodeId, way: int) -> int:
             return max(0, round((last[node][way] - first[node][way]) / (last_s - first_s)))
@@ -201,9 +217,12 @@ class MeshHistory:
     async def view(self) -> history_views.HistoryView:
         """The last 30 days, and the present transfer rates."""
         await self._count_storage(MINUTE_S)
-        context, history, peers = self._context, self._history, await self._status.peers()
+        context = self._context
+        history = self._history
+        peers = await self._status.peers()
         self._note_returns(peers)
-        today, rates = self._today(), self._rates(peers)
+        today = self._today()
+        rates = self._rates(peers)
         days = tuple((today - timedelta(ago)).isoformat() for ago in reversed(range(DAYS)))
 
         def member(node: NodeId, name: str) -> history_views.MemberHistoryView:
@@ -211,7 +230,8 @@ class MeshHistory:
                 history.members.get(day, {}).get(node.hex(), history_views.DayView())
                 for day in days
             )
-            online, missed = sum(each.online for each in seen), sum(each.missed for each in seen)
+            online = sum(sample.online for sample in seen)
+            missed = sum(sample.missed for sample in seen)
             share = online / (online + missed) if online + missed else None
             return history_views.MemberHistoryView(
                 node, name, seen, share, *rates.get(node, (0, 0))

@@ -38,12 +38,14 @@ from meshpacs.query.query import MemberAnswer, Status
 LOOK_S = 15.0
 """Poll interval in seconds for this node's own condition, and for the evidence from queries."""
 
-SOON_S, SWEEP_S, SPREAD_S = 1.0, 5.0, 0.05
-"""The delays in seconds before a check of one member and before a check of all, and a spread.
+SOON_S = 1.0
+"""Seconds before one member is checked. Its link may come back meanwhile."""
 
-Links may come back during the delays. The spread is a random delay for each member of the mesh, so
-that they do not all dial the same member at once.
-"""
+SWEEP_S = 5.0
+"""Seconds before all members are checked. Links may come back meanwhile."""
+
+SPREAD_S = 0.05
+"""Seconds of random delay per member of the mesh, so that not all dial one member at once."""
 
 PAUSE_S = 5.0
 """Minimum seconds between two background checks of one member, however many hints come."""
@@ -54,8 +56,11 @@ RECHECK_S = 300.0
 SAMPLE_S = 900.0
 """Mean interval in seconds at which some node checks a member as a random sample."""
 
-ANSWER_S, WITNESS_S = HANDSHAKE_TIMEOUT_S + 2.0, 2.0
-"""Seconds for a check, and for the ping of a witness."""
+ANSWER_S = HANDSHAKE_TIMEOUT_S + 2.0
+"""Seconds for a check."""
+
+WITNESS_S = 2.0
+"""Seconds for the ping of a witness."""
 
 STOPPING_US = 2 * SECOND
 """A member that is heard this long after its `Goodbye` has started again."""
@@ -132,7 +137,8 @@ class MemberMonitor(Component):
         self._sample_s = trio.current_time() + SAMPLE_S
         self._surveyed_s = -inf
         self._random = random.Random(self._context.node)  # noqa: S311
-        self._dials, self._calls = trio.CapacityLimiter(AT_ONCE), trio.CapacityLimiter(2)
+        self._dials = trio.CapacityLimiter(AT_ONCE)
+        self._calls = trio.CapacityLimiter(2)
         self.worker = Worker("member_monitor", self._step, LOOK_S)
         self._context.connections.watcher = self
         self._connector.thirds = self._thirds
@@ -160,7 +166,8 @@ class MemberMonitor(Component):
         )
 
     def _observe_all(self, engine: Engine, now: Micros) -> dict[NodeId, Observation]:
-        members, hung_us = self._context.roster.members(), engine.searches.hung_since
+        members = self._context.roster.members()
+        hung_us = engine.searches.hung_since
         own = _OF_DISK.get(self._disk.state, Condition.FINE) if hung_us is None else Condition.HUNG
         if own is not self._own[0]:
             self._own = own, hung_us or now
@@ -174,8 +181,8 @@ class MemberMonitor(Component):
         self.outages.excuse([node for node in silent if seen[node].lost_relays])
         self.outages.compare(
             [node for node in silent if not seen[node].lost_relays],
-            max((each.heard_us for each in seen.values()), default=0)
-            if all(each.condition in (None, *ABSENT) for each in seen.values())
+            max((member.heard_us for member in seen.values()), default=0)
+            if all(member.condition in (None, *ABSENT) for member in seen.values())
             else None,
             self._context.clock.wall(),
         )
@@ -215,7 +222,8 @@ class MemberMonitor(Component):
         return not all(relay.relays_control_links for relay in relays)
 
     def _observe(self, member: Member, engine: Engine, now: Micros) -> Observation:
-        record, wall_us = self._records[member.node], self._context.clock.wall()
+        record = self._records[member.node]
+        wall_us = self._context.clock.wall()
         heard_us = engine.failure_detector.last_heard(member.node)
         self._take_measurements(member.node, engine, now)
         condition, since_us = self._condition(member.node, engine, now)
@@ -231,14 +239,17 @@ class MemberMonitor(Component):
                     self._schedule(member.node, SOON_S)
             if condition is Condition.WRONG_CLOCK:
                 self._compare_clocks()
-            record.condition, record.since_us, self._surveyed_s = condition, since_us, -inf
+            record.condition = condition
+            record.since_us = since_us
+            self._surveyed_s = -inf
             self.worker.wake()
 
         def unix(time_us: Micros | None) -> Micros:
             return 0 if time_us is None else time_us - now + wall_us
 
         if condition in ABSENT:
-            record.since_us, record.neighbours = since_us, None
+            record.since_us = since_us
+            record.neighbours = None
             # A missed query alone is no dropout, and older releases stop without a `Goodbye`.
             has_dropped = record.was_online and self._has_failed(member.node, heard_us)
             self.outages.note_absent(
@@ -251,7 +262,8 @@ class MemberMonitor(Component):
                 record.was_online = member.node in engine.peers or self._has_route(member)
             if self.outages.note_present(member.node, wall_us):
                 self.on_dropout(member.node)
-        neighbour, absence = engine.peers.get(member.node), self.outages.of(member.node)
+        neighbour = engine.peers.get(member.node)
+        absence = self.outages.of(member.node)
         needs_link = member.role is Role.MEMBER and not member.relays  # a relay may only be full
         dial_error = self._dialer.last_error(member) if member.relaying else None
         # A firewall may let old links live, but each call needs a new connection to the relay.
@@ -274,13 +286,13 @@ class MemberMonitor(Component):
 
     def is_own_clock_wrong(self) -> bool:
         """Whether this node's clock is over five minutes off those of most members that answer."""
-        online = (each for each in [*self._records.values()] if each.condition not in ABSENT)
-        offsets = [each.offset_us for each in online if each.offset_us is not None]
+        online = (record for record in [*self._records.values()] if record.condition not in ABSENT)
+        offsets = [record.offset_us for record in online if record.offset_us is not None]
         return not is_clock_right(offsets, CLOCK_SLACK_S)
 
     def _compare_clocks(self) -> None:
         """Check all clocks when a second one is wrong, since this node's own may have jumped."""
-        wrong = sum(each.condition is Condition.WRONG_CLOCK for each in self._records.values())
+        wrong = sum(record.condition is Condition.WRONG_CLOCK for record in self._records.values())
         if wrong == 1 and len(self._records) < MAX_MONITORED_MEMBERS:
             for node in self._records:
                 self._schedule(node, SOON_S)
@@ -292,8 +304,10 @@ class MemberMonitor(Component):
 
     def _take_measurements(self, node: NodeId, engine: Engine, now: Micros) -> None:
         """Record the evidence from keepalives and from answers to queries since the last call."""
-        record, neighbour = self._records[node], engine.peers.get(node)
-        old, new = record.reported, engine.failure_detector.reported.get(node)
+        record = self._records[node]
+        neighbour = engine.peers.get(node)
+        old = record.reported
+        new = engine.failure_detector.reported.get(node)
         if new is not old:
             record.reported = new
             if old is not None and old.status is Status.SKEWED:
@@ -316,7 +330,8 @@ class MemberMonitor(Component):
         self, node: NodeId, engine: Engine, now: Micros
     ) -> tuple[Condition | None, Micros | None]:
         """A member's condition, and its start time if it is new. Only an answer ends an absence."""
-        record, context = self._records[node], self._context
+        record = self._records[node]
+        context = self._context
         heard_us = engine.failure_detector.last_heard(node)
         heard_s = -inf if heard_us is None else context.clock.when(heard_us)
         if engine.failure_detector.silent(node) or (
@@ -327,7 +342,7 @@ class MemberMonitor(Component):
             stopped_us = record.stopped_us
             if stopped_us is not None and context.clock.when(stopped_us + STOPPING_US) > heard_s:
                 return Condition.STOPPED, stopped_us
-            times = (each for each in (heard_us, record.left_us) if each is not None)
+            times = (at_us for at_us in (heard_us, record.left_us) if at_us is not None)
             return Condition.SILENT, max(times, default=None)
         is_monitored = len(self._records) < MAX_MONITORED_MEMBERS
         valid_s = context.clock.when(0 if is_monitored else max(0, now - int(SAMPLE_S * SECOND)))
@@ -344,7 +359,9 @@ class MemberMonitor(Component):
         """
         seen = await self.observe()
         if trio.current_time() - self._surveyed_s >= valid_s:
-            asked = [n for n, each in seen.items() if not valid_s or each.condition not in ABSENT]
+            asked = [
+                n for n, member in seen.items() if not valid_s or member.condition not in ABSENT
+            ]
             with trio.move_on_after(wait_s):
                 for done in [self._start_check(node) for node in asked]:
                     await done.wait()
@@ -377,7 +394,8 @@ class MemberMonitor(Component):
         self._schedule(peer, SOON_S)
 
     def receive_hints(self, peer: NodeId, hints: Hints) -> None:
-        connections, replies = self._context.connections, []
+        connections = self._context.connections
+        replies = []
         for hint in hints.hints[:MAX_MONITORED_MEMBERS]:
             node = hint.node
             if node == peer:
@@ -418,7 +436,8 @@ class MemberMonitor(Component):
         await self.observe()
         was_alone = not self._links
         self._send_hints()
-        now_s, records = trio.current_time(), self._records
+        now_s = trio.current_time()
+        records = self._records
         if len(records) < MAX_MONITORED_MEMBERS:
             self._plan_checks(has_returned=was_alone and bool(self._links))
         for node, record in records.items():
@@ -430,7 +449,8 @@ class MemberMonitor(Component):
         return min([LOOK_S, *(r.due_s - now_s for r in records.values() if r.checking is None)])
 
     def _plan_checks(self, *, has_returned: bool) -> None:
-        now_s, records = trio.current_time(), self._records
+        now_s = trio.current_time()
+        records = self._records
         checked = {
             node: record
             for node in self._lost
@@ -457,7 +477,8 @@ class MemberMonitor(Component):
             self._schedule(self._random.choice(list(records)), SOON_S)
 
     def _schedule(self, node: NodeId, delay_s: float) -> None:
-        record, count = self._record(node), min(len(self._records), MAX_MONITORED_MEMBERS)
+        record = self._record(node)
+        count = min(len(self._records), MAX_MONITORED_MEMBERS)
         due_s = trio.current_time() + delay_s + self._random.uniform(0, SPREAD_S * count)
         record.due_s = min(record.due_s, max(due_s, record.checked_s + PAUSE_S))
         self.worker.wake()
@@ -472,7 +493,9 @@ class MemberMonitor(Component):
 
     def _send_hints(self) -> None:
         """Tell each neighbour the changes that it does not know, and this node's own condition."""
-        context, (own, since_us), before = self._context, self._own, self._links
+        context = self._context
+        (own, since_us) = self._own
+        before = self._links
         links = filter(None, map(context.connections.control, context.connections.neighbours()))
         self._links = {link.peer: (link, own) for link in links}
         changes = []
@@ -505,7 +528,8 @@ class MemberMonitor(Component):
 
     async def _check(self, node: NodeId, record: _Record, done: trio.Event) -> None:
         try:
-            is_silent, is_heard = await self._ask(node, AskCondition()) is NoAnswer.SILENT, False
+            is_silent = await self._ask(node, AskCondition()) is NoAnswer.SILENT
+            is_heard = False
             if is_silent and (record.is_disputed or record.is_witnessed or not record.was_dialled):
                 is_heard = await self._ask_witnesses(node, record)
             if is_heard:  # once more, now also through the witness
@@ -516,7 +540,8 @@ class MemberMonitor(Component):
             if not is_silent and record.fault is None and record.told is Condition.FINE:
                 self._contradict_fault(node, record)
         finally:
-            record.checking, record.checked_s = None, trio.current_time()
+            record.checking = None
+            record.checked_s = trio.current_time()
             record.is_disputed &= record.due_s < inf  # a hint has come during this check
             done.set()
             self.worker.wake()
@@ -541,12 +566,13 @@ class MemberMonitor(Component):
         return False
 
     def _witnesses(self, node: NodeId, record: _Record) -> list[NodeId]:
-        named = (n for n, each in self._records.items() if node in (each.neighbours or ()))
+        named = (n for n, record in self._records.items() if node in (record.neighbours or ()))
         return list(dict.fromkeys(filter(None, (record.witness, *named))))
 
     def _thirds(self, node: NodeId) -> list[NodeId]:
         """Members that may pass on a call; none if the member is probably off."""
-        context, record = self._context, self._record(node)
+        context = self._context
+        record = self._record(node)
         if context.connections.control(node) is not None:
             return [context.node]
         is_online = record.is_witnessed or record.is_disputed
@@ -557,7 +583,8 @@ class MemberMonitor(Component):
 
     async def _ask(self, node: NodeId, query: AskCondition) -> OwnCondition | NoAnswer | None:
         """Ask one member. The handshake alone shows that an older release is online."""
-        context, record = self._context, self._record(node)
+        context = self._context
+        record = self._record(node)
         member = context.roster.members().get(node)
 
         async def work(link: Link) -> OwnCondition | None:
@@ -585,7 +612,9 @@ class MemberMonitor(Component):
         return answers[node]
 
     async def _answer(self, link: Link) -> None:
-        context, query, hears = self._context, await link.receive(), False
+        context = self._context
+        query = await link.receive()
+        hears = False
         assert isinstance(query, AskCondition)
         if query.ping is not None and (control := context.connections.control(query.ping)):
             asked_s = trio.current_time()
@@ -593,7 +622,8 @@ class MemberMonitor(Component):
             await trio.sleep(WITNESS_S)
             hears = control.meter.last_heard_s >= asked_s and not control.closing
         await self.observe()
-        (own, since_us), neighbours = self._own, context.connections.neighbours()
+        own, since_us = self._own
+        neighbours = context.connections.neighbours()
         with trio.move_on_after(ANSWER_S):
             await link.send(
                 OwnCondition(own, self._age_ms(since_us), context.clock.wall(), neighbours, hears)

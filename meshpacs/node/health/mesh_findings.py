@@ -31,7 +31,8 @@ def mesh_problems(
     context: NodeContext, split: Groups, own: MemberOutages, kinds: ProblemKinds
 ) -> Iterator[Problem]:
     """Report homes that run twice, a split, and this node's own dropouts."""
-    names, now_us = context.names(), context.clock.wall()
+    names = context.names()
+    now_us = context.clock.wall()
     for node, duplicate in context.connections.duplicates.found.items():
         if node == context.node:
             where = ", ".join(duplicate.hosts)
@@ -52,7 +53,7 @@ def mesh_problems(
             "The mesh is split into groups without a link between them: {groups}.",
             "It reconnects by itself. If that takes more than two minutes, check the firewalls "
             "between the groups.",
-        ).format(groups=" | ".join(", ".join(sorted(names[n] for n in each)) for each in split))
+        ).format(groups=" | ".join(", ".join(sorted(names[n] for n in group)) for group in split))
         yield from kinds.mark(ProblemKind.SPLIT, [problem])
     if since_us := own.unstable_since(now_us):
         problem = Problem(

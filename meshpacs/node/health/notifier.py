@@ -141,8 +141,11 @@ class Notifier:
 
         Raises if no channel delivers it.
         """
-        channels, failed = _channels(self._config()), {}
-        self._owed = {each: alert for each, alert in self._owed.items() if each in channels}
+        channels = _channels(self._config())
+        failed = {}
+        self._owed = {
+            channel: alert for channel, alert in self._owed.items() if channel in channels
+        }
         for channel in channels:
             missed_new, missed_over = self._owed.get(channel, ((), ()))
             alert = (*missed_new[-OWED:], *new), (*missed_over[-OWED:], *over)
@@ -157,7 +160,8 @@ class Notifier:
 
     async def _try(self, channel: Channel, alert: Alert) -> Unavailable | None:
         """Send on one channel; returns its error, which is logged if it is new."""
-        config, before = self._config(), self._faults.get(channel)
+        config = self._config()
+        before = self._faults.get(channel)
         try:
             await trio.to_thread.run_sync(channel, config, *alert, abandon_on_cancel=True)
         except Unavailable as fault:

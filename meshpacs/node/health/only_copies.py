@@ -20,7 +20,8 @@ async def only_copies(
 
     If a backup was made or is scheduled, or S3 is in use, other checks apply instead.
     """
-    config, archive = context.config.config, context.archive
+    config = context.config.config
+    archive = context.archive
     is_scheduled = config.backup_folder and scheduled(config, wall_us(), ahead=True)
     if is_scheduled or archive.s3.is_on or backups_made(context.home):
         return []

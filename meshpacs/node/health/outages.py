@@ -12,8 +12,11 @@ from meshpacs.common.structs import Frozen, replace
 
 HOUR_US = 3600 * SECOND
 
-DROPOUTS, WITHIN_US = 4, 24 * HOUR_US
-"""A member is unstable after so many dropouts within this time."""
+DROPOUTS = 4
+"""A member is unstable after so many dropouts within `WITHIN_US`."""
+
+WITHIN_US = 24 * HOUR_US
+"""The period in which dropouts are counted."""
 
 
 class MemberOutages(Frozen):
@@ -55,7 +58,7 @@ class Outages:
 
     def stored(self, members: Collection[NodeId]) -> dict[str, MemberOutages]:
         """The entries for the history's file, by node id."""
-        return {n.hex(): each for n, each in self._known.items() if n in members}
+        return {n.hex(): outages for n, outages in self._known.items() if n in members}
 
     def restore(self, stored: Mapping[str, MemberOutages], members: Collection[NodeId]) -> None:
         """Continue with the entries of the history's file."""
@@ -78,12 +81,14 @@ class Outages:
 
         A long absence outside its usual hours is none, even if it has begun by the power switch.
         """
-        known, dropped_us = self.of(node), self._dropped_us.pop(node, None)
+        known = self.of(node)
+        dropped_us = self._dropped_us.pop(node, None)
         counts = dropped_us is not None and (known.overdue_us > 0 or now_us - dropped_us < HOUR_US)
         counts = counts and node not in self._excused
         self._excused.discard(node)
         if counts or known.overdue_us:
-            self._known[node] = MemberOutages(0, (*known.dropouts, *[now_us] * counts)[-DROPOUTS:])
+            dropouts = (*known.dropouts, now_us) if counts else known.dropouts
+            self._known[node] = MemberOutages(0, dropouts[-DROPOUTS:])
         return counts
 
     def excuse(self, nodes: Collection[NodeId]) -> None:
@@ -105,5 +110,5 @@ class Outages:
 
     def forget_dropouts(self, node: NodeId) -> None:
         """Forget the dropouts of a member and of this node, because their cause is fixed."""
-        for each in (node, self._own):
-            self._known[each] = replace(self.of(each), dropouts=())
+        for member in (node, self._own):
+            self._known[member] = replace(self.of(member), dropouts=())

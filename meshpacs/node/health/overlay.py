@@ -61,19 +61,23 @@ def split_groups(
             linked[node].add(other)
             linked[other].add(node)
     components = _components([node for node in online if node in named], linked)
-    is_split = len(components) > 1 and any(named.keys() >= set(each) for each in components)
+    is_split = len(components) > 1 and any(
+        named.keys() >= set(component) for component in components
+    )
     return components if is_split else ()
 
 
 def _components(starts: Iterable[NodeId], linked: Mapping[NodeId, set[NodeId]]) -> Groups:
     """The connected components that contain these members, each in the order of `linked`."""
-    components, placed = [], set[NodeId]()
+    components = []
+    placed = set[NodeId]()
     for node in starts:
-        found, edge = set[NodeId](), {node} - placed
+        found = set[NodeId]()
+        edge = {node} - placed
         while edge:
             found |= edge
-            edge = {other for each in edge for other in linked[each]} - found
+            edge = {other for node in edge for other in linked[node]} - found
         if found:
             placed |= found
-            components.append(tuple(each for each in linked if each in found))
+            components.append(tuple(node for node in linked if node in found))
     return tuple(components)

@@ -94,11 +94,12 @@ class PathMonitor(Component):
         return named
 
     async def _step(self) -> None:
-        seen, now_s = await self._members.observe(), trio.current_time()
-        self.blocked = {node: each for node, each in self.blocked.items() if node in seen}
-        for node, each in seen.items():
+        seen = await self._members.observe()
+        now_s = trio.current_time()
+        self.blocked = {node: path for node, path in self.blocked.items() if node in seen}
+        for node, member in seen.items():
             waited_s = now_s - self._probed_s.get(node, -inf)
-            if each.condition is None or each.condition in ABSENT:
+            if member.condition is None or member.condition in ABSENT:
                 continue  # a suspect is probed when it answers: lost packets can silence it
             if waited_s >= (PAUSE_S if node in self._suspects else RECHECK_S) and (
                 node in self._suspects or node in self.blocked
@@ -106,7 +107,8 @@ class PathMonitor(Component):
                 self._probed_s[node] = now_s
                 self.worker.start_soon(self._probe, node, self._suspects.pop(node, False))
         if len(seen) >= MAX_MONITORED_MEMBERS or not self._groups(seen):
-            self._is_split, self._survey_s = False, inf
+            self._is_split = False
+            self._survey_s = inf
         elif now_s >= self._survey_s:
             self._survey_s = now_s + RECHECK_S
             self.worker.start_soon(self.survey, 0, ANSWER_S)
@@ -131,7 +133,8 @@ class PathMonitor(Component):
 
         `is_asked` is for a user's probe, which may follow a fix, and so always counts.
         """
-        known, now_us = self.blocked.get(node), self._context.clock.wall()
+        known = self.blocked.get(node)
+        now_us = self._context.clock.wall()
         if path.link is not None:
             self._members.note_connected(node)
         may_clear = path.error is None and (is_asked or not self.has_just_lost_packets(node))

@@ -32,8 +32,14 @@ from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import request
 
-STEP_S, LARGE_S, BLOCK_S = 5.0, 3.0, 10.0
-"""Seconds for a step of a dial or a small echo, for a large one, and for a block of a transfer."""
+STEP_S = 5.0
+"""Seconds for a step of a dial, or for a small echo."""
+
+LARGE_S = 3.0
+"""Seconds for a large echo."""
+
+BLOCK_S = 10.0
+"""Seconds for a block of a transfer."""
 
 LARGE_BYTES = 4000
 """The size of a large echo, which fills two packets."""
@@ -155,7 +161,8 @@ class PathProber(Component):
         return DialResult.CONNECTED
 
     async def _serve(self, link: Link) -> None:
-        context, has_dialled = self._context, False
+        context = self._context
+        has_dialled = False
         with suppress(Unavailable), trio.CancelScope() as idle:  # the prober closes the link
             for _ in range(MAX_ECHOES):
                 idle.deadline = trio.current_time() + 2 * BLOCK_S
@@ -209,7 +216,8 @@ class _Probe(Component):
 
     async def passes(self, direction: Direction, size: int) -> bool:
         """Whether a message passes that has this size with all its headers."""
-        padding, is_out = bytes(size), direction is self._path.out
+        padding = bytes(size)
+        is_out = direction is self._path.out
         sample = AskEcho(padding, 0) if is_out else Echo(padding, self._context.clock.wall())
         overhead = HEADER_BYTES + len(encode(sample)) - size
         limit_s = LARGE_S + 4 * (self._path.round_trip_us or 0) / SECOND
@@ -217,7 +225,8 @@ class _Probe(Component):
 
     async def test_sizes(self, direction: Direction) -> bool:
         """After a lost echo, note the largest size that passes; return whether all have passed."""
-        self._has_lost, passed = True, None
+        self._has_lost = True
+        passed = None
         for size in (*MTUS, LARGE_BYTES):
             if not await self.passes(direction, size):
                 if passed is None:  # not a matter of size
@@ -245,7 +254,8 @@ class _Probe(Component):
 
     async def _echo(self, direction: Direction, size: int, limit_s: float) -> float | None:
         """Send so many bytes in a direction; return the round trip in seconds, or None if lost."""
-        link, sent = await self.open(), size if direction is self._path.out else 0
+        link = await self.open()
+        sent = size if direction is self._path.out else 0
         began_s = trio.current_time()
         with trio.move_on_after(limit_s):
             await link.send(AskEcho(bytes(sent), size - sent, self._has_lost))
@@ -254,7 +264,7 @@ class _Probe(Component):
             if isinstance(answer, Echo) and not size:
                 wall_us = answer.wall_us + round(took_s / 2 * SECOND)
                 self._path.offset_us = wall_us - self._context.clock.wall()
-            elif not isinstance(answer, Echo | Unsupported):  # the latter is an echo, too
+            elif not isinstance(answer, Echo | Unsupported):  # any reply proves the path
                 raise unexpected_message(answer)
             return took_s
         await self._close()

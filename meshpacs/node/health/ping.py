@@ -39,12 +39,15 @@ class Pinger(Component):
         Raises:
             LocalFault: `who` is not one other member, or that member is suspended.
         """
-        context, node = self._context, self._membership.find_member(who)
-        members, names = context.roster.members(), context.names()
+        context = self._context
+        node = self._membership.find_member(who)
+        members = context.roster.members()
+        names = context.names()
         if node not in members:
             why = context.roster.exclusion_reason(node)
             raise LocalFault("{name} is suspended.", why).format(name=names.get(node, who))
-        member, own = members[node], members.get(context.node)
+        member = members[node]
+        own = members.get(context.node)
         dials: list[tuple[DialResult, str]] = []
 
         async def dial() -> None:
@@ -59,7 +62,8 @@ class Pinger(Component):
         path.out.dial = next(iter(dials), None)
         had_lost = self._paths.has_just_lost_packets(node)
         self._paths.note(node, path, is_asked=True)
-        offset_us, seen = path.offset_us, (await self._members.observe()).get(node)
+        offset_us = path.offset_us
+        seen = (await self._members.observe()).get(node)
         if offset_us is None and path.round_trip_us and seen:  # an older release
             offset_us = seen.offset_us
         through = path.link.called_through if path.link else None
@@ -90,19 +94,21 @@ class _Result(Frozen):
 
 def report(member: Member, own: str, path: Path, offset_us: Micros | None, relay: str) -> PingView:
     """Turn the measurements into steps, in the order in which they depend on each other."""
-    name, link = member.name, path.link
+    name = member.name
+    link = path.link
     out = dict(_steps(path.out, path, offset_us, own, name))
     back = dict(_steps(path.back, path, offset_us and -offset_us, name, own))
     if path.error is not None and not any(r.problem for r in (*out.values(), *back.values())):
         steps = (Step.SMALL, Step.LARGE, Step.TRANSFER) if link else (Step.HANDSHAKE,)
-        step = next((each for each in steps if each not in out), steps[-1])
+        step = next((step for step in steps if step not in out), steps[-1])
         failed = Problem(
             Health.DEGRADED,
             "The connection to {name} has failed. {cause}",
             path.error.mend or phrase("Try again. If it stays so, ask that clinic for its status."),
         ).format(name=name, cause=path.error.what)
         out[step] = _Result("", failed)
-    views, failures = [], []
+    views = []
+    failures = []
     for step in Step:
         for direction, results in (("out", out), ("in", back)):
             result = results.get(step)

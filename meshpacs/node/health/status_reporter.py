@@ -137,16 +137,15 @@ class StatusReporter(Component):
 
         Without `valid_s`, large packets are tested, too.
         """
-        context, named = (
-            self._context,
-            await self._paths.survey(valid_s, wait_s, probes=not valid_s),
-        )
+        context = self._context
+        named = await self._paths.survey(valid_s, wait_s, probes=not valid_s)
         view = overlay_of(context.node, context.config.config.name, await self.peers(), named)
         return replace(view, troubles=await self.mesh_problems())
 
     def _peer_view(self, member: Member, seen: Observation, *, suspended: bool) -> PeerView:
         context = self._context
-        connections, node = context.connections, member.node
+        connections = context.connections
+        node = member.node
         meter = connections.meters.of(node)
         control = connections.control(node)
         open_links = [link.meter for link in connections.links_with(node)]
@@ -160,9 +159,11 @@ class StatusReporter(Component):
         else:
             state = PeerState.DIALLING if connections.dialling(node) else PeerState.IDLE
         names = context.names()
-        wall_s, away_until_s = context.clock.wall_s(), member.away_until_s
+        wall_s = context.clock.wall_s()
+        away_until_s = member.away_until_s
         hours = unpack_hours(member.hours) if member.hours else ALWAYS
-        error, remedy = meter.last_error, meter.mend
+        error = meter.last_error
+        remedy = meter.mend
         if meter.last_error_us < seen_us and not meter.blamed:
             error = remedy = ""  # it has been heard since
         if suspended:
@@ -170,8 +171,11 @@ class StatusReporter(Component):
             remedy = "Revoke the one that was not invited, and send the other a new invite."
         relays = tuple(names[relay] for relay in member.relays if relay in names)
         third = (names[seen.third],) if seen.third in names and seen.third != context.node else ()
-        blockage, twice = self._paths.blocked.get(node), connections.duplicates.found.get(node)
-        absent_hours, back_us, last_on_s = self._absent_hours(node), 0, wall_s
+        blockage = self._paths.blocked.get(node)
+        twice = connections.duplicates.found.get(node)
+        absent_hours = self._absent_hours(node)
+        back_us = 0
+        last_on_s = wall_s
         if state is PeerState.UNREACHABLE:
             back_us = expected_back_s(context, member, absent_hours) * SECOND
             last_on_s = seen.since_us // SECOND or wall_s
@@ -228,7 +232,7 @@ class StatusReporter(Component):
         roster = self._context.roster
         own = roster.admission(node)
         admissions = [own] if own else map(roster.admission, roster.members())
-        return min((each.body.at_s for each in admissions if each), default=0)
+        return min((admission.body.at_s for admission in admissions if admission), default=0)
 
     # ------------------------------------------------------------ this node
 
@@ -240,7 +244,8 @@ class StatusReporter(Component):
         `health` judges missing studies itself. It needs no counts of the archive, which take a
         while with millions of instances. `kinds` collects the kinds of the problems.
         """
-        context, kinds = self._context, kinds or ProblemKinds()
+        context = self._context
+        kinds = kinds or ProblemKinds()
         peers = await self.peers()
         archive, archive_problems = await self._archive(kinds, only_losses=for_health)
         commitments, commitment_problems = await self._commitments(kinds)
@@ -250,7 +255,7 @@ class StatusReporter(Component):
         problems += dict.fromkeys((*self._problems(peers, kinds), *await self.mesh_problems(kinds)))
         if not for_health:  # scripts rely on exit code 1 for any absence that was not announced
             closed = (peer.finding for peer in peers if peer.verdict is Verdict.CLOSED)
-            problems += (Problem(Health.DEGRADED, each.what, each.mend) for each in closed)
+            problems += (Problem(Health.DEGRADED, fault.what, fault.mend) for fault in closed)
         problems += await context.checks.run(Report.HEALTH if for_health else Report.STATUS, kinds)
         problems.sort(key=lambda problem: -problem.level)
         founder = context.stored_identity.founder
@@ -317,12 +322,14 @@ class StatusReporter(Component):
     async def _archive(
         self, kinds: ProblemKinds, *, only_losses: bool
     ) -> tuple[ArchiveView, list[Problem]]:
-        archive, torn = self._context.archive, self._context.stored_identity.torn
+        archive = self._context.archive
+        torn = self._context.stored_identity.torn
         until_s = trio.current_time() + ARCHIVE_S
         disk = await self._disk_monitor.check()
         problems = [disk.problem] if disk.problem is not None else []
         kinds.mark(KIND_OF_DISK.get(disk.state, ProblemKind.DISK), problems)
-        counts, check = Counts(0, 0, 0, 0, 0, 0, 0), RereadProgress(0)
+        counts = Counts(0, 0, 0, 0, 0, 0, 0)
+        check = RereadProgress(0)
         try:
             with trio.move_on_at(until_s) as scope:
                 counts = await self._context.executor.read(
@@ -338,7 +345,8 @@ class StatusReporter(Component):
                     ).format(seconds=ARCHIVE_S)
                 )
         except MeshError as error:
-            if disk.state is not DiskState.MISSING:  # that is the reason
+            # A missing disk explains the error, and is reported itself.
+            if disk.state is not DiskState.MISSING:
                 problems.append(Problem(Health.BROKEN, error.what, error.mend))
         kinds.mark(ProblemKind.DISK, problems)
         if counts.losses:
@@ -498,7 +506,7 @@ def _address(member: Member, control: Link | None) -> str:
     if control is not None and control.outbound and control.called_through is None:
         return control.address
     host = control.address.rpartition(":")[0] if control else None
-    return min(member.addresses, key=lambda each: each.rpartition(":")[0] != host, default="")
+    return min(member.addresses, key=lambda address: address.rpartition(":")[0] != host, default="")
 
 
 def _trace_view(trace: QueryTrace, heard_us: Micros) -> QueryTraceView:

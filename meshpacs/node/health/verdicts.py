@@ -90,7 +90,10 @@ def is_due(member: Member, heard_s: int, now_s: int) -> bool:
         return presence.is_usual(hours, hour) or presence.is_usual(hours, hour - 1)
     # The margin of the morning is only for a clinic that has not opened yet.
     first = min(hour, max(hour - MARGIN_HOURS, heard_s // presence.HOUR_S))
-    return all(presence.is_usual(hours, each) for each in range(first, hour + MARGIN_HOURS + 1))
+    return all(
+        presence.is_usual(hours, nearby_hour)
+        for nearby_hour in range(first, hour + MARGIN_HOURS + 1)
+    )
 
 
 def judge(
@@ -116,7 +119,8 @@ def judge(
     name a third member. `twice_at` are the hosts of a home that runs twice. `back_us` is when an
     absent member is expected back, or 0. `is_relayed_here` says that this node is among its relays.
     """
-    is_absent, away_until_us = seen.condition in ABSENT, member.away_until_s * SECOND
+    is_absent = seen.condition in ABSENT
+    away_until_us = member.away_until_s * SECOND
     if suspended:
         verdict = Verdict.SUSPENDED
     elif twice_at is not None and not is_absent:
@@ -293,7 +297,8 @@ def _finding(
     *,
     back_us: Micros,
 ) -> Problem:
-    name, offset_us = member.name, seen.offset_us or 0
+    name = member.name
+    offset_us = seen.offset_us or 0
     time = time_of(seen.since_us, now_us) if seen.since_us else phrase("an unknown time")
     direction = phrase("ahead of") if offset_us > 0 else phrase("behind")
     findings: dict[Verdict, Callable[[], Problem]] = {

@@ -31,7 +31,8 @@ def patient_ids_in(paths: Iterable[Path]) -> set[str]:
 
 
 def _patient_id(file: MediaFile) -> str:
-    chunks, head = file.chunks(), bytearray()
+    chunks = file.chunks()
+    head = bytearray()
 
     def read(offset: int, count: int) -> bytes:
         while len(head) < offset + count and (chunk := next(chunks, b"")):

@@ -134,7 +134,8 @@ class InstanceReceiver:
 
     def commit_in_thread(self) -> InstanceStored:
         self._write_buffer()
-        writer, self._writer = self._writer, None  # a commit that fails leaves nothing to discard
+        writer = self._writer
+        self._writer = None  # a commit that fails leaves nothing to discard
         assert writer is not None
         with _not_kept(), writer:
             verdict = self._commit(writer)
@@ -204,7 +205,8 @@ class InstanceReceiver:
             return memoryview(bytearray(BUFFER_BYTES))
 
     def _release_buffer(self) -> None:
-        buffer, self._buffer = self._buffer, None
+        buffer = self._buffer
+        self._buffer = None
         if buffer is not None and len(self._executor.spare_buffers) < SPARE_BUFFERS:
             self._executor.spare_buffers.append(buffer)
 

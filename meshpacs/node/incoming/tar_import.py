@@ -114,7 +114,9 @@ class FilePacker:
             size += source.size_bytes
             if size >= BATCH_BYTES or len(names) >= BATCH_FILES:
                 yield Package(names, contents)
-                names, contents, size = [], [], 0
+                names = []
+                contents = []
+                size = 0
         if names:
             yield Package(names, contents)
 

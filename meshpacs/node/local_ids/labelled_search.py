@@ -49,19 +49,22 @@ class LabelledSearch(Component):
         found = [*filter(None, prior_ids)]
         if not found:
             return query
-        ids, keys = [each for patient in found for each in patient.ids], dict(query.keys)
+        ids = [patient_id for patient in found for patient_id in patient.ids]
+        keys = dict(query.keys)
         issuers = keys.get(ISSUER_OF_PATIENT_ID, ())
         if query.level is Level.PATIENT and universal(issuers):
-            issuers = self._patients.own_issuer, *(each.ids[0].issuer for each in found)
+            issuers = self._patients.own_issuer, *(patient.ids[0].issuer for patient in found)
         asked = {PATIENT_ID: numbers, ISSUER_OF_PATIENT_ID: issuers}
         for tag in keys.keys() & {PATIENT_NAME, BIRTH_DATE}:
             asked[tag] = keys[tag]
             keys[tag] = ()
         self._asked = Query(Level.PATIENT, tuple(sorted(asked.items())), rules=query.rules)
-        keys[PATIENT_ID] = _key(*numbers, *(each.number for each in ids))
+        keys[PATIENT_ID] = _key(*numbers, *(patient_id.number for patient_id in ids))
         if not universal(issuers):
-            keys[ISSUER_OF_PATIENT_ID] = _key(*map(str, issuers), *(each.issuer for each in ids))
-        named = (*(query.named or ()), *(each for patient in found for each in patient.named))
+            keys[ISSUER_OF_PATIENT_ID] = _key(
+                *map(str, issuers), *(patient_id.issuer for patient_id in ids)
+            )
+        named = (*(query.named or ()), *(name for patient in found for name in patient.named))
         return replace(query, keys=tuple(sorted(keys.items())), named=named or None)
 
     async def relabelled(self, found: Sequence[Match], level: Level) -> list[Match]:
@@ -101,7 +104,9 @@ class LabelledSearch(Component):
         elif uid not in self._of_studies:  # only the whole study shows whether it is mixed
             self._of_studies[uid] = await self._labels.of_study(uid)
         own = patient_id_in(match.record)
-        return next((e for e in self._of_studies[uid] if patient_id_in(e.stored) == own), None)
+        return next(
+            (label for label in self._of_studies[uid] if patient_id_in(label.stored) == own), None
+        )
 
     def _one_for_each(self, patients: Iterable[Match]) -> list[Match]:
         """Join the rows of each person with one ID, and add up their counts."""
@@ -125,5 +130,5 @@ def _with_sums(one: Record, other: Record) -> Record:
     summed = dict(one)
     for tag in one.keys() & PATIENT_COUNTS:
         counts = stripped_text(one, tag), stripped_text(other, tag)
-        summed[tag] = (str(sum(int(each[:15]) for each in counts if each.isdecimal())),)
+        summed[tag] = (str(sum(int(count[:15]) for count in counts if count.isdecimal())),)
     return summed

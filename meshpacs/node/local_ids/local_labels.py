@@ -74,18 +74,20 @@ class LocalLabels(Component):
         As for the timeline, other clinics are not asked about a patient who is restricted, or
         lacks a required consent.
         """
-        people = [each for each in await self._local_patients.with_id(number) if each.linked]
+        people = [person for person in await self._local_patients.with_id(number) if person.linked]
         matches = {
             prior.patient_id: person
             for (prior, _), person in matched.items()
             if person.patient.number == number
         }
         people += matches.values()
-        ids = tuple(dict.fromkeys(each for person in people for each in person.numbers))
+        ids = tuple(dict.fromkeys(patient_id for person in people for patient_id in person.numbers))
         if not ids or await self._naming.kept_inside(ids):
             return None
         people = await self._patients.with_all_names(people)
-        named = await self._patients.name([each for person in people for each in person.described])
+        named = await self._patients.name(
+            [patient for person in people for patient in person.described]
+        )
         return PriorIds((*ids, *matches), named)
 
     async def of_match(self, match: Match, matched: Matched) -> Label | None:
@@ -137,13 +139,13 @@ class LocalLabels(Component):
 
         The issuer is left out, as it is in most of a clinic's own files.
         """
-        issuers = {self._patients.issuers().get(each) for each in owners}
+        issuers = {self._patients.issuers().get(owner) for owner in owners}
         found = {
-            replace(each, issuer="")
+            replace(patient, issuer="")
             for person in await self._local_patients.with_id(local.number)
             if not contradicts(patient_of(person.study.record), local)
-            for each in person.described[1:]
-            if each.issuer in issuers and each.issuer != self._patients.own_issuer
+            for patient in person.described[1:]
+            if patient.issuer in issuers and patient.issuer != self._patients.own_issuer
         }
         return record_of(found.pop()) if len(found) == 1 else None
 
@@ -183,5 +185,5 @@ class LocalLabels(Component):
             return True
         orders = await self._practice.orders_of(patient_id.number)
         return bool(patient_id.issuer) and any(
-            each.patient.patient_id == patient_id for each in orders
+            order.patient.patient_id == patient_id for order in orders
         )

@@ -41,7 +41,10 @@ from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME, moment_of
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare
 
-_NAMING_A_STUDY = ACCESSION, *(UNIQUE_KEYS[e] for e in (Level.STUDY, Level.SERIES, Level.IMAGE))
+_NAMING_A_STUDY = (
+    ACCESSION,
+    *(UNIQUE_KEYS[level] for level in (Level.STUDY, Level.SERIES, Level.IMAGE)),
+)
 
 
 class LocalPatients(Component):
@@ -108,7 +111,8 @@ class LocalPatients(Component):
         Until an administrator has configured the issuer that a RIS writes into the images, any
         outside issuer of an own study may be that one.
         """
-        context, own = self._context, self._patients.own_issuer
+        context = self._context
+        own = self._patients.own_issuer
         issuer = patient_in(study.record).issuer
         if issuer and issuer == own:
             return True
@@ -132,7 +136,7 @@ class LocalPatients(Component):
         people: list[Person] = []
         with suppress(MeshError):  # the query itself reports a failing archive
             people = await self.with_id(numbers[0])
-        if not any(_fits(query, each.study.record) for each in people):
+        if not any(_fits(query, person.study.record) for person in people):
             return query, selects
 
         def is_wanted(record: Record) -> bool:
@@ -143,7 +147,7 @@ class LocalPatients(Component):
 
 def _fits(query: Query, patient: Record) -> bool:
     """Whether a patient has the name and birth date that a query asks for, if it asks for any."""
-    keys = tuple(each for each in query.keys if each[0] in (PATIENT_NAME, BIRTH_DATE))
+    keys = tuple(key for key in query.keys if key[0] in (PATIENT_NAME, BIRTH_DATE))
     return matches(Query(Level.PATIENT, keys), patient, query.rules)
 
 

@@ -79,7 +79,9 @@ class RestoredInstances(Component):
                 if all(entry.sop_uid in listed for entry in entries):
                     versions = dict(sorted(listed[entry.sop_uid] for entry in entries))
                     marks.append(AddedSeries(series, tuple(versions.items())[:MAX_OWNERS]))
-        if copies := {e.sop_uid for mark in marks for e in waiting.pop(mark.series_uid, ())}:
+        if copies := {
+            entry.sop_uid for mark in marks for entry in waiting.pop(mark.series_uid, ())
+        }:
             # The marks come first: after a crash, the instances follow their owners as additions.
             self._manifests.mark(study_uid, marks)
             archive.note_copied(study_uid, copies)

@@ -39,12 +39,13 @@ class ReturnedInstances(Component):
 
     def _stored_patient(self, header: Header, sender: str) -> Record | None:
         """The patient in the files of an instance's study, if the instance has their label."""
-        uid, sent = header.study_uid, patient_of(header.record)
+        uid = header.study_uid
+        sent = patient_of(header.record)
         study = self._archive.study_patients([uid]).get(uid)
         if study is None:  # its owner may have restricted it since the workstation got it
             owners = [owner for owner, _ in self._ownership.others(uid).versions]
             return trio.from_thread.run(self._labels.at_owners, sent, owners) if owners else None
-        stored = {patient_of(each).number: each for each in study.records}
+        stored = {patient_of(record).number: record for record in study.records}
         if not stored.keys() - {sent.number}:
             return None
         for label in trio.from_thread.run(partial(self._labels.of_study, uid, local_only=True)):

@@ -38,14 +38,16 @@ async def restore_last_heard(context: NodeContext) -> None:
 
 def last_heard_worker(context: NodeContext) -> Worker:
     """The worker that writes the times regularly."""
-    written, due_s = set[str](), 0.0
+    written = set[str]()
+    due_s = 0.0
 
     async def write_if_due() -> None:
         nonlocal written, due_s
         times = await _read_last_heard(context)
         if trio.current_time() >= due_s or not written.issuperset(times):
             await _write(context, times)
-            written, due_s = set(times), trio.current_time() + WRITE_S
+            written = set(times)
+            due_s = trio.current_time() + WRITE_S
 
     return Worker("last_heard", write_if_due, NEW_MEMBER_S, delay_s=NEW_MEMBER_S)
 

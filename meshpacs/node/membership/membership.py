@@ -96,7 +96,7 @@ class Membership:
             published = known.addresses
             if own and published[: len(own)] == own:
                 return published
-        learnt = [each for each in (self._mapped_address, self._seen_address) if each]
+        learnt = [address for address in (self._mapped_address, self._seen_address) if address]
         return tuple(dict.fromkeys((*own, *learnt)))[-MAX_ADDRESSES:]
 
     async def publish_destinations(self, titles: tuple[str, ...]) -> None:
@@ -121,7 +121,7 @@ class Membership:
         self._relays = relays
         if self._seen_address not in reached:
             own = advertised(self._context.listening, self._context.config.config.advertise)
-            self._seen_address = next((each for each in reached if each not in own), "")
+            self._seen_address = next((address for address in reached if address not in own), "")
         await self.publish()
 
     async def publish_mapped(self, address: str) -> None:
@@ -157,14 +157,18 @@ class Membership:
         """
         context = self._context
         identity = context.stored_identity.identity
-        config, addresses = context.config.config, self.advertised
-        name, is_restored = config.name, context.home.restored.exists()
+        config = context.config.config
+        addresses = self.advertised
+        name = config.name
+        is_restored = context.home.restored.exists()
 
         def work(engine: Engine, now: Micros) -> tuple[bool, list[Effect]]:
             known = context.roster.record(context.node)
             number = context.clock.wall_s()
-            destinations, hours = self._destinations or (), self._hours or b""
-            away_until_s, relays = self._away_until_s or 0, self._relays or ()
+            destinations = self._destinations or ()
+            hours = self._hours or b""
+            away_until_s = self._away_until_s or 0
+            relays = self._relays or ()
             holder_sets = self._holder_sets
             if known is not None:
                 old = known.record
@@ -183,7 +187,9 @@ class Membership:
             holders = context.own_allowed_holders()
             if known is not None and is_restored:  # a record with newer lists must outrank this one
                 old = known.record
-                browsers, blocked, holders = old.browsers, old.blocked, old.copy_holders
+                browsers = old.browsers
+                blocked = old.blocked
+                holders = old.copy_holders
                 number = old.number + 1
             record = NodeRecord(
                 node=identity.node,
@@ -291,8 +297,10 @@ class Membership:
         members.sort(key=lambda member: bool(member.relays))
         found: list[str] = []
         for member in members:
-            usable = [each for each in member.addresses if local or not only_loopback((each,))]
-            usable.sort(key=lambda each: only_private((each,)))
+            usable = [
+                address for address in member.addresses if local or not only_loopback((address,))
+            ]
+            usable.sort(key=lambda address: only_private((address,)))
             found += usable[:1]
         return tuple(found)
 

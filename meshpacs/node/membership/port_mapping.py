@@ -32,12 +32,13 @@ RETRY_S = 600.0
 """Seconds until a retry if the router refused or was silent. Less after a mapping was lost."""
 
 NAT_PMP_PORT = 5351
-MAP_TCP, OK = 2, 0
-FIRST_WAIT_S, ATTEMPTS = 0.25, 4
-"""The first wait and the number of attempts for NAT-PMP. Each wait is twice the previous one.
+MAP_TCP = 2
+OK = 0
+FIRST_WAIT_S = 0.25
+"""Seconds of the first wait for a NAT-PMP answer. Each wait is twice the previous one."""
 
-RFC 6886 says 9 attempts, which take two minutes.
-"""
+ATTEMPTS = 4
+"""The number of NAT-PMP attempts. RFC 6886 says 9, which take two minutes."""
 
 UPNP_WAIT_MS = 2000
 """Milliseconds to wait for routers to answer UPnP discovery."""
@@ -89,7 +90,8 @@ class PortMapping:
     async def run(self, port: int, _own: tuple[str, ...]) -> None:
         """Keep the port mapped until cancelled, then remove the mapping."""
         mapping: _Mapping | None = None
-        retry_s, outside = RETRY_S, port
+        retry_s = RETRY_S
+        outside = port
         try:
             while True:
                 address = ""

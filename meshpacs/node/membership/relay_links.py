@@ -119,7 +119,8 @@ class RelayLinks:
 
     def view(self) -> ReachView:
         """How others reach this node, and what it relays for them."""
-        names, relay = self._context.names(), self._relay
+        names = self._context.names()
+        relay = self._relay
         configured = self._context.config.config.advertise  # so the router's answer does not matter
         return ReachView(
             dialled=self._dialled,
@@ -228,7 +229,8 @@ class RelayLinks:
         They may have found this node silent, and no flood passes a node with the role relay.
         Neighbours know that this node is there.
         """
-        context, members = self._context, self._context.roster.members()
+        context = self._context
+        members = self._context.roster.members()
         if any(node in members and not members[node].answers for node in self._links):
             called = [node for node in context.other_archives() if members[node].relays]
             for node in called[:MAX_RECALLS]:
@@ -247,7 +249,8 @@ class RelayLinks:
         if self._doubtful:  # perhaps one relay was only busy, so all are asked once more
             self._checked_s = -math.inf
         else:
-            self._checked_s, self._dialled = trio.current_time(), dialled
+            self._checked_s = trio.current_time()
+            self._dialled = dialled
             with logged("reachability_not_published"):  # the membership's worker tries again
                 relays = () if dialled else self._relays_to_publish()
                 await self._membership.publish_reachability(relays, reached)
@@ -274,7 +277,8 @@ class RelayLinks:
 
     def _candidates(self) -> list[NodeId]:
         """The relays without a link, best first: those probably online, and one other per check."""
-        context, published = self._context, self._published_relays()
+        context = self._context
+        published = self._published_relays()
         local = only_loopback(self._membership.advertised)
         suitable = [
             member
@@ -343,7 +347,8 @@ class RelayLinks:
         return own.addresses if own is not None else ()
 
     async def _ask_to_try(self, link: Link, own: _RelayLink) -> None:
-        own.asked_s, own.tried = trio.current_time(), self._published_addresses()
+        own.asked_s = trio.current_time()
+        own.tried = self._published_addresses()
         await link.send(messages.AwaitCalls())
 
     def _is_try_due(self, own: _RelayLink) -> bool:
@@ -386,7 +391,8 @@ class RelayLinks:
             message = None
             with trio.move_on_after(own.due_s or self._times.ping_s):
                 message = await link.receive()
-            was_due, own.due_s = own.due_s, 0.0
+            was_due = own.due_s
+            own.due_s = 0.0
             match message:
                 case messages.Called():
                     self._accept(link.peer, message)

@@ -67,7 +67,8 @@ class Retirement:
         answer = answers.get(node, NoAnswer.UNSUPPORTED)
         if isinstance(answer, Unreleased):
             return answer
-        return Unreleased(0) if answer is NoAnswer.UNSUPPORTED else None  # it cannot migrate
+        # A release that does not know the request cannot migrate, so nothing is unreleased.
+        return Unreleased(0) if answer is NoAnswer.UNSUPPORTED else None
 
     async def retire(self, who: str, *, confirmed: bool) -> DepartureView:
         """Retire a member, if `confirmed`, and list the studies that only it has.

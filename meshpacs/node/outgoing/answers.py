@@ -46,12 +46,13 @@ class QueryAnswers(Component):
         of the limit for the search for one patient.
         """
         named = named_in(query)
-        is_worklist = len({each.birth_date for each in named}) > BIRTH_DATES_OF_ONE
+        is_worklist = len({patient.birth_date for patient in named}) > BIRTH_DATES_OF_ONE
         return await self._access.name(asker, named, AUTOMATIC_SHARE if is_worklist else 1)
 
     async def _would_mislead(self, query: Query, asker: NodeId) -> bool:
         """Whether a release without reader lists would take a limited answer for a full one."""
-        context, limits = self._context, self._access.lists.limits(asker)
+        context = self._context
+        limits = self._access.lists.limits(asker)
         members = context.roster.members()
         if limits is None or asker not in members or members[asker].obeys_reader_lists:
             return False

@@ -39,7 +39,8 @@ def _describe(study: OpenStudy, entry: InstanceEntry) -> dict[str, Any]:
         leaves = study.leaf_digests(entry.root)
         frames = _frames(study, entry)
     except MeshError:  # it was lost; the others are shown
-        leaves, frames = b"", None
+        leaves = b""
+        frames = None
     return {
         "uid": entry.sop_uid,
         "syntax": entry.transfer_syntax,

@@ -25,7 +25,8 @@ class EntryCache:
 
     async def entries(self, selection: Selection) -> tuple[InstanceEntry, ...]:
         """The entries of those `selection.instances` that are visible in the study, sorted."""
-        archive, study = self._executor.archive, selection.study_uid
+        archive = self._executor.archive
+        study = selection.study_uid
         begun, ended = archive.transactions
         is_full = len(self._lookups) + len(self._entries) > limits.MAX_VIEWED_ENTRIES
         if is_full or begun != ended or (begun, ended) != self._transactions:

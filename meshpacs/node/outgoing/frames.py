@@ -100,7 +100,8 @@ def _cut(pieces: Sequence[Piece], start: int, end: int) -> Iterator[Piece]:
     """The bytes from `start` to `end` of the joined pieces."""
     before = 0
     for at, length in pieces:
-        first, last = max(start - before, 0), min(end - before, length)
+        first = max(start - before, 0)
+        last = min(end - before, length)
         if first < last:
             yield at + first, last - first
         before += length
@@ -138,7 +139,8 @@ async def open_frames(
             index = transcoder.frame_index(entry, read)
             return InstanceFrames(entry, index, read, executor, transcoder)
         # Most images have one chunk and one frame. This is then their only thread switch.
-        in_memory, first = memory_reader(read(0, size)), None
+        in_memory = memory_reader(read(0, size))
+        first = None
         index = transcoder.frame_index(entry, in_memory)
         excerpt: Sequence[bytes] = ()
         with suppress(Refused):  # `find` and `rendered` report it

@@ -222,7 +222,9 @@ class Gate:
     async def withheld(self, to: Recipient) -> Collection[str]:
         """The studies that must not be revealed to a recipient, even in searches."""
         found = [await rule(to) for rule in self.rules]
-        return AnyOf(*(set(each) if isinstance(each, Sequence) else each for each in found))
+        return AnyOf(
+            *(set(studies) if isinstance(studies, Sequence) else studies for studies in found)
+        )
 
     async def left_out(self, to: OtherMember | CopyHolder) -> Collection[str]:
         """The studies to omit from a member's search: withheld ones, and those it may not read."""

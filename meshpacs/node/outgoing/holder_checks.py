@@ -60,7 +60,7 @@ class _Check:
         self._study_uid = study_uid
         self._pending: PendingQuery | None = None
         members = self._context.roster.members().values()
-        self._members = sorted(each.node for each in members if each.answers)
+        self._members = sorted(member.node for member in members if member.answers)
         self._unlinked = [n for n in self._members if not self._context.connections.control(n)]
         self.began_s = trio.current_time()
         self.fault: MeshError | None = None
@@ -78,7 +78,7 @@ class _Check:
                 async for _ in self._pending:
                     seen.add(self.states.items())
                 _, report = await self._pending.answers()
-            missing = {each.node for each in report.members if each.is_missing}
+            missing = {member.node for member in report.members if member.is_missing}
             outdated = {(holder, state) for holder, state in earlier if holder not in missing}
             seen.remove(self._study_uid, outdated.difference(self.states.items()))
         except MeshError as fault:
@@ -124,9 +124,9 @@ class _Check:
         if not self.ended.is_set():
             return False
         return any(
-            each.node in self._unlinked and self._context.connections.control(each.node)
-            for each in self.report.members
-            if each.status is Status.UNREACHABLE
+            member.node in self._unlinked and self._context.connections.control(member.node)
+            for member in self.report.members
+            if member.status is Status.UNREACHABLE
         )
 
 
@@ -159,7 +159,8 @@ class HolderChecks(Component):
             return NOT_NEEDED, local
         while True:
             result = await self._check_once(local, selection, can_warn=can_warn)
-            before, local = local, await self._local_studies.get(selection.study_uid)
+            before = local
+            local = await self._local_studies.get(selection.study_uid)
             # After a loss or a deletion, the holders that were equal have more.
             if local.root == before.root or set(before.stored) <= set(local.stored):
                 return await self._without_withheld(result, local, selection)
@@ -176,7 +177,9 @@ class HolderChecks(Component):
             return result, local
         find = self._access.withholders
         owners = await self._context.executor.read(find, selection.study_uid, lacking)
-        answered = {each.node for each in result.report.members if each.status is Status.ANSWERED}
+        answered = {
+            member.node for member in result.report.members if member.status is Status.ANSWERED
+        }
         if not owners or not owners <= answered:
             return result, local
         limits = ReaderLimits(named_only=tuple(sorted(owners)), blocked_by=(), is_named=False)
@@ -211,7 +214,7 @@ class HolderChecks(Component):
         if check.fault is not None and not has_all:
             raise check.fault
         differing = {node: state for node, state in sorted(check.states.items()) if may_add(state)}
-        missing = {each.node for each in check.report.members if each.is_missing}
+        missing = {member.node for member in check.report.members if member.is_missing}
         has_silent_part = any(
             holder in missing and may_add(state) and state not in differing.values()
             for holder, state in self._context.seen_states.of(uid)
@@ -244,24 +247,29 @@ class HolderChecks(Component):
 
     async def of_fetch(self, fetch: Fetch, selection: Selection) -> CheckResult:
         """The result for a fetch that has found its holders itself, once its entries are known."""
-        uid, report, holdings = selection.study_uid, fetch.report, fetch.holdings
+        uid = selection.study_uid
+        report = fetch.report
+        holdings = fetch.holdings
         named = selection.instances
         if report is None or (named and len(selection.of(fetch.entries)) == len(named)):
             return NOT_NEEDED
-        silent = {each.node for each in report.members if each.is_missing} | fetch.late_holders
+        silent = {
+            member.node for member in report.members if member.is_missing
+        } | fetch.late_holders
         seen = self._context.seen_states.of(uid)
         listed = {state for holder, state in seen if holder in holdings}
         unlisted = [(node, state) for node, state in seen if node in silent and state not in listed]
         if not unlisted:
             return NOT_NEEDED
-        local, may_add = await self._local_studies.get(uid), self._local_studies.may_add
+        local = await self._local_studies.get(uid)
+        may_add = self._local_studies.may_add
         adding = {node for node, state in unlisted if may_add(state, local, selection)}
         return CheckResult({}, _unreachable(report, adding & fetch.late_holders), bool(adding))
 
 
 def _unreachable(report: CompletenessReport, nodes: Collection[NodeId]) -> CompletenessReport:
     members = (
-        replace(each, status=Status.UNREACHABLE) if each.node in nodes else each
-        for each in report.members
+        replace(member, status=Status.UNREACHABLE) if member.node in nodes else member
+        for member in report.members
     )
     return replace(report, members=tuple(members))

@@ -130,7 +130,8 @@ class InstancesFromFiles:
     ) -> AsyncIterator[DataSet]:
         """The current instance, as `OpenStudy.data_set` gives one of the archive."""
         assert self._current is not None
-        found, read = data_set_of(entry), partial(_read_at, self._current, 0, entry.size_bytes)
+        found = data_set_of(entry)
+        read = partial(_read_at, self._current, 0, entry.size_bytes)
         if syntax == entry.transfer_syntax and not (even and needs_padding(entry, found)):
             yield found
             return

@@ -84,19 +84,22 @@ class LocalStudies(Component):
         except DiskFull:
             manifests = store.kept(study_uid, update_own=False)
         listing = list_study(self._services, Selection(study_uid), manifests)
-        present, lacking = list[InstanceEntry](), list[InstanceEntry]()
+        present = list[InstanceEntry]()
+        lacking = list[InstanceEntry]()
         for entry in listing.entries:
             is_lacking = listing.missing and (entry.sop_uid, entry.content) in listing.missing
             (lacking if is_lacking else present).append(entry)
         arrivals = self._context.archive.arrivals(study_uid)
-        position = {each.sop_uid: at for at, each in enumerate(arrivals)}
+        position = {arrival.sop_uid: at for at, arrival in enumerate(arrivals)}
         return LocalStudy(
             root=study_root(listing.stored),
             stored=tuple(sorted(listing.stored, key=lambda entry: position.get(entry.sop_uid, 0))),
             present=tuple(present),
             lacking=tuple(lacking),
             has_unlisted=listing.has_unlisted,
-            fetched_us={each.series_uid: each.arrived_us for each in arrivals if not each.is_own},
+            fetched_us={
+                arrival.series_uid: arrival.arrived_us for arrival in arrivals if not arrival.is_own
+            },
         )
 
     def may_add(self, state: StudyState, local: LocalStudy, selection: Selection) -> bool:

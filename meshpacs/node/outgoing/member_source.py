@@ -171,7 +171,8 @@ class MemberSource:
         if after == START:
             await self._shared.catch_up()
         gate = self._shared.gate
-        withheld, found = await gate.left_out(self._to), list[Row]()
+        withheld = await gate.left_out(self._to)
+        found = list[Row]()
 
         def work() -> PackedPage:
             page = self._shared.archive.search_page(query, after, withheld)
@@ -222,7 +223,7 @@ class MemberSource:
             return [None]
         batch = [*takewhile(lambda leaf: self._studies.get(leaf[0]) == opened.uid, wanted)]
         if opened.part is not None:
-            roots = {each.root for each in opened.part}
+            roots = {entry.root for entry in opened.part}
             if not (batch := [*takewhile(lambda leaf: leaf[0] in roots, batch)]):
                 return [None]
         return await self._shared.read(partial(self._read_chunks, opened, batch))

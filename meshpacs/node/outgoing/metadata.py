@@ -54,7 +54,7 @@ class StudyMetadata(Frozen):
     @property
     def is_small(self) -> bool:
         """Whether reading all documents is so quick that it needs no thread."""
-        return not self.received and sum(len(each.compressed) for each in self.own) < SMALL_BYTES
+        return not self.received and sum(len(block.compressed) for block in self.own) < SMALL_BYTES
 
     @property
     def missing(self) -> int:
@@ -118,7 +118,7 @@ class MetadataFinder(Component):
         elsewhere = dict(lacking)
         received: list[bytes] = []
         for holder, entries in holders.items():
-            series = sorted({e.series_uid for e in entries if e.sop_uid in lacking})
+            series = sorted({entry.series_uid for entry in entries if entry.sop_uid in lacking})
             if series:
                 received += await self._receive(holder, study, series, lacking)
         if lacking or not (own or received):
@@ -128,7 +128,8 @@ class MetadataFinder(Component):
 
     async def _own(self, selection: Selection) -> tuple[InstanceEntry, ...]:
         """The selected images that are here."""
-        archive, study = self._context.archive, selection.study_uid
+        archive = self._context.archive
+        study = selection.study_uid
         some = partial(archive.entries_of, study, selection.instances)
         (series,) = selection.series if len(selection.series) == 1 else ("",)
         read = some if selection.instances else partial(archive.study_entries, study, series)
@@ -151,7 +152,7 @@ class MetadataFinder(Component):
         async def ask(link: Link) -> list[bytes]:
             received = await request_metadata(link, study_uid, series)
             try:
-                sent = [await trio.to_thread.run_sync(_uids, each) for each in received]
+                sent = [await trio.to_thread.run_sync(_uids, block) for block in received]
             except Refused as fault:
                 raise PeerFault(fault.what) from fault
             for sop_uid in chain.from_iterable(sent):
@@ -200,8 +201,9 @@ class MetadataFinder(Component):
 
         found = await self._context.executor.read(work)
         here = {entry.sop_uid for entry in own}
-        sent = {uid for each in received for uid in await trio.to_thread.run_sync(_uids, each)}
-        wanted, not_sent = here | elsewhere.keys(), elsewhere.keys() - here - sent
+        sent = {uid for block in received for uid in await trio.to_thread.run_sync(_uids, block)}
+        wanted = here | elsewhere.keys()
+        not_sent = elsewhere.keys() - here - sent
         return StudyMetadata(found, received, frozenset(wanted), report, frozenset(not_sent))
 
 

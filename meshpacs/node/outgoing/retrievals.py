@@ -110,7 +110,11 @@ class Retrievals:
         archive = self._context.archive
 
         def read() -> list[Record]:
-            uids = {e.study_uid for e in archive.patient_studies([patient_id]) if e.began_as_copy}
+            uids = {
+                study.study_uid
+                for study in archive.patient_studies([patient_id])
+                if study.began_as_copy
+            }
             return [
                 patient | {STUDY_INSTANCE_UID: (uid,)}
                 for uid in uids
@@ -129,7 +133,7 @@ class Retrievals:
         part = await self._gate.check_reader(recipient(), asked.study_uid, or_part=or_part)
         if part is None:
             return asked, False
-        if not (own := frozenset(each.sop_uid for each in asked.of(part))):
+        if not (own := frozenset(entry.sop_uid for entry in asked.of(part))):
             raise Withheld
         return replace(asked, instances=own), True
 
@@ -318,7 +322,8 @@ class Retrievals:
 
     def _fetched_for_viewer(self, selection: Selection) -> Selection:
         """The selection to fetch for a viewer that requests these instances."""
-        study, fetcher = Selection(selection.study_uid), self._fetcher
+        study = Selection(selection.study_uid)
+        fetcher = self._fetcher
         if study.study_uid in self._context.events.being_prefetched or fetcher.is_running(study):
             return study  # this fetch takes over the staged data
         series = Selection(study.study_uid, selection.series)

@@ -79,7 +79,9 @@ class Handovers(Component):
                 `to` cannot own studies.
         """
         self._membership.check_founder()
-        old, new, name_of = self._former(who), self._successor(to), self._context.name_of
+        old = self._former(who)
+        new = self._successor(to)
+        name_of = self._context.name_of
         offer = self._current(old)
         if offer is None:
             offer = await self._store.write(Act.HANDOVER, Digest(old), sealed=new, as_founder=True)
@@ -129,13 +131,15 @@ class Handovers(Component):
             LocalFault: there is none, it is final, or this node is neither founder nor successor.
         """
         old = self._former(who)
-        offer, name = self._current(old), self._context.name_of(old)
+        offer = self._current(old)
+        name = self._context.name_of(old)
         if offer is None:
             raise LocalFault(
                 "The studies of {name} are not handed over.",
                 "`meshpacs handover --list` shows all handovers.",
             ).format(name=name)
-        view, as_founder = self._view(offer), self._context.is_founder
+        view = self._view(offer)
+        as_founder = self._context.is_founder
         if not as_founder and view.successor != self._context.node:
             raise LocalFault(
                 "Only {name} and the founding clinic can stop this handover.", "Ask one of them."
@@ -161,7 +165,7 @@ class Handovers(Component):
         return tuple(map(self._view, self._offers()))
 
     def _offers(self) -> list[SignedNote]:
-        offers = [each for each in self._store.table.notes.all(Act.HANDOVER) if each.by_founder]
+        offers = [offer for offer in self._store.table.notes.all(Act.HANDOVER) if offer.by_founder]
         offers.sort(key=lambda offer: offer.note.at_s)
         return offers[::-1]
 
@@ -169,17 +173,20 @@ class Handovers(Component):
         """A node's handover that is in force, or else an open offer, preferably to this node."""
         notes = self._store.table.notes
         offers = [
-            each
-            for each in notes.about(Digest(old), Act.HANDOVER)
-            if each.by_founder and not notes.is_stopped(each)
+            offer
+            for offer in notes.about(Digest(old), Act.HANDOVER)
+            if offer.by_founder and not notes.is_stopped(offer)
         ]
-        offers.sort(key=lambda each: each.note.sealed != self._context.node)
+        offers.sort(key=lambda offer: offer.note.sealed != self._context.node)
         return next(notes.handovers(old), offers[0] if offers else None)
 
     def _view(self, offer: SignedNote) -> HandoverView:
-        table, context = self._store.table, self._context
-        old, new = NodeId(offer.note.about), NodeId(offer.note.sealed)
-        acceptance, until_s = table.notes.acceptance(offer), 0
+        table = self._store.table
+        context = self._context
+        old = NodeId(offer.note.about)
+        new = NodeId(offer.note.sealed)
+        acceptance = table.notes.acceptance(offer)
+        until_s = 0
         if acceptance is not None:
             signed_s = max(offer.note.at_s, acceptance.note.at_s)
             until_s = min(signed_s, table.learnt_s(acceptance)) + STOPPABLE_S
@@ -214,7 +221,9 @@ class Handovers(Component):
 
     def _successor(self, who: str) -> NodeId:
         members = self._context.roster.members().values()
-        staying = [each.node for each in members if each.role is Role.MEMBER and not each.retired]
+        staying = [
+            member.node for member in members if member.role is Role.MEMBER and not member.retired
+        ]
         node = self._find(who, staying, phrase("clinic that stays in the mesh"), "")
         if node in self._context.outdated_members():
             raise LocalFault(
@@ -225,7 +234,8 @@ class Handovers(Component):
 
     def _find(self, who: str, nodes: Collection[NodeId], kind: str, fix: str) -> NodeId:
         """The node among `nodes` whose name is `who`, or whose id begins with it."""
-        chosen, shown = self._context.chosen_names(), self._context.names()
+        chosen = self._context.chosen_names()
+        shown = self._context.names()
         wanted = who.strip().casefold()
         found = [
             node
@@ -256,7 +266,8 @@ class Handovers(Component):
 
     async def _follow(self) -> None:
         """Mark the studies that this clinic gains or loses as changed, so that features notice."""
-        node, archive = self._context.node, self._context.archive
+        node = self._context.node
+        archive = self._context.archive
         inherited = {old for old, successors in self.successors().items() if node in successors}
         if changed := inherited.symmetric_difference(self._inherited):
             await self._context.executor.write(
@@ -271,9 +282,9 @@ class Handovers(Component):
     async def acknowledge(self) -> bool:
         """Report the accepted handovers only as notices from now on. False if none is new."""
         accepted = tuple(
-            each.digest
-            for each in self._offers()
-            if self._view(each).state is HandoverState.ACCEPTED
+            offer.digest
+            for offer in self._offers()
+            if self._view(offer).state is HandoverState.ACCEPTED
         )
         if {*accepted} <= {*self._acknowledged.now}:
             return False
@@ -306,14 +317,14 @@ class Handovers(Component):
     def _count(self, owner: NodeId) -> int:
         """Count the studies here that belong to a node or its predecessors. For worker threads."""
         origins = [owner, *(old for old, line in self.successors().items() if line[-1] == owner)]
-        return len({uid for each in origins for uid in self._context.archive.studies_from(each)})
+        return len(
+            {uid for origin in origins for uid in self._context.archive.studies_from(origin)}
+        )
 
     def _alert(self, offer: SignedNote) -> Iterator[Problem]:
         view = self._view(offer)
-        command, new = (
-            f"meshpacs handover {short(view.node)}",
-            view.successor_name,
-        )
+        command = f"meshpacs handover {short(view.node)}"
+        new = view.successor_name
         stop = phrase(
             "If this is wrong, the founding clinic or {new} runs `{command} --stop`.",
             new=new,

@@ -35,7 +35,7 @@ async def ask_manifests(
 
         def work() -> VerifiedManifests:
             verified = store.check(study_uid, received, link.peer)
-            signed = [each for each in received.signed if own or not store.is_own(each)]
+            signed = [signed for signed in received.signed if own or not store.is_own(signed)]
             if own:
                 store.recover_own(study_uid, [(received, verified)])
             store.keep(study_uid, [signed])
@@ -44,4 +44,4 @@ async def ask_manifests(
         return await trio.to_thread.run_sync(work)
 
     found = await ask_members(context.connections, holders, ask, within_s, "holder_silent")
-    return {node: each for node, each in found.items() if isinstance(each, VerifiedManifests)}
+    return {node: answer for node, answer in found.items() if isinstance(answer, VerifiedManifests)}

@@ -119,7 +119,8 @@ class Ownership:
 
     def count_by_owner(self, study_uids: Iterable[str]) -> Counter[NodeId]:
         """Count these studies for each of their `known_owners`."""
-        context, counts = self._context, Counter[NodeId]()
+        context = self._context
+        counts = Counter[NodeId]()
         for origins, count in context.archive.count_by_origins(study_uids, context.node).items():
             counts.update(dict.fromkeys(map(self.owner_of, origins), count))
         return counts
@@ -210,22 +211,28 @@ class Ownership:
 
         Clinics that have only attached something do not count beside those with images.
         """
-        stored = [e for e in self._manifests.stored(study_uid) if e.origin != self._context.node]
+        stored = [
+            manifest
+            for manifest in self._manifests.stored(study_uid)
+            if manifest.origin != self._context.node
+        ]
         listed = [
             share
-            for each in stored
-            for share in shares(each)
+            for manifest in stored
+            for share in shares(manifest)
             if share.entries and not self.is_ours(share.origin)
         ]
-        examined = [each for each in listed if _modalities([each]) - NOT_READ]
-        is_left = any(self._left(study_uid, e.origin, e.entries, e.version) for e in examined)
+        examined = [share for share in listed if _modalities([share]) - NOT_READ]
+        is_left = any(
+            self._left(study_uid, share.origin, share.entries, share.version) for share in examined
+        )
         if not is_left and self._has_had_images(study_uid):  # it is being stored again
             return OtherOwners(versions=(), modalities=frozenset(), sop_uids=frozenset())
         versions = {} if examined else self.withdrawing(study_uid)
         if not (examined or versions or self.owns(study_uid)):  # a study without images
             examined = listed
-        for each in examined:
-            versions[each.origin] = max(each.version, versions.get(each.origin, 0))
+        for share in examined:
+            versions[share.origin] = max(share.version, versions.get(share.origin, 0))
         for origin in self.restricting(study_uid) & versions.keys():
             if not self.is_restriction_erased(origin, study_uid):  # it was stored again
                 erasure = self._notes.erased(study_uid, origin) or Erasure()
@@ -233,25 +240,38 @@ class Ownership:
         return OtherOwners(
             versions=tuple(sorted(versions.items()))[:MAX_OWNERS],
             modalities=_modalities(examined) - NOT_READ,
-            sop_uids=frozenset(entry.sop_uid for each in stored for entry in each.entries),
+            sop_uids=frozenset(entry.sop_uid for manifest in stored for entry in manifest.entries),
         )
 
     def _has_had_images(self, study_uid: str) -> bool:
         """Whether this clinic's manifests list own images of a study, even erased ones."""
-        stored = (each for each in self._manifests.stored(study_uid) if self.is_ours(each.origin))
-        own = [share for each in stored for share in shares(each) if share.origin == each.origin]
+        stored = (
+            manifest
+            for manifest in self._manifests.stored(study_uid)
+            if self.is_ours(manifest.origin)
+        )
+        own = [
+            share
+            for manifest in stored
+            for share in shares(manifest)
+            if share.origin == manifest.origin
+        ]
         is_undecided = bool(self._context.archive.marks(study_uid).undecided)
         return bool(_modalities(own) - NOT_READ) and not is_undecided
 
     def withdrawing(self, study_uid: str) -> dict[NodeId, int]:
         """The other origins that have erased or restricted all of their part of a study."""
         erasures = self._notes.table.notes.erasures(self._notes.digest(study_uid))
-        origins = (origin_of(each.note) for each in erasures if not parts_of(each.note))
+        origins = (origin_of(erasure.note) for erasure in erasures if not parts_of(erasure.note))
         return {origin: FIRST_VERSION for origin in origins if not self.is_ours(origin)}
 
     def additions(self, study_uid: str) -> set[InstanceEntry]:
         """The additions that a study's stored manifests list, including erased ones."""
-        return {e for each in self._manifests.stored(study_uid) for e in added_entries(each)}
+        return {
+            entry
+            for manifest in self._manifests.stored(study_uid)
+            for entry in added_entries(manifest)
+        }
 
     def is_incomplete(self, study_uid: str) -> bool:
         """Whether this node has received instances of a study, and lacks others that it owns."""
@@ -267,7 +287,7 @@ class Ownership:
     def erased_among(self, study_uid: str, sop_uids: Collection[str]) -> set[str]:
         """Those of a study's instances that an erasure of a part has left without an owner."""
         erasures = self._notes.table.notes.erasures(self._notes.digest(study_uid))
-        if not any(parts_of(each.note) for each in erasures):
+        if not any(parts_of(erasure.note) for erasure in erasures):
             return set()
         left = {entry.sop_uid for _, entries in self._received(study_uid) for entry in entries}
         return {*sop_uids} - left if left else set()  # without manifests, absence says nothing
@@ -275,7 +295,7 @@ class Ownership:
     def restricting(self, study_uid: str) -> set[NodeId]:
         """The other clinics that have restricted a study: owners that send no manifest."""
         restrictions = self._notes.table.notes.restrictions(self._notes.digest(study_uid))
-        signers = (each.note.by for each in restrictions)
+        signers = (restriction.note.by for restriction in restrictions)
         return {self.owner_of(signer) for signer in signers if not self.is_ours(signer)}
 
     def has_erased(self, origin: NodeId, study_uid: str, entries: Sequence[InstanceEntry]) -> bool:
@@ -287,20 +307,24 @@ class Ownership:
         """Whether an origin has erased a study since it last restricted it. For any thread."""
         notes = self._notes.table.notes.restrictions(self._notes.digest(study_uid))
         erasure = self._notes.erased(study_uid, origin, restricted=False)
-        times = (each.note.at_s for each in notes if each.note.by == origin)
+        times = (signed.note.at_s for signed in notes if signed.note.by == origin)
         return erasure is not None and erasure.at_s > max(times, default=0)
 
     def _received(self, study_uid: str) -> Iterator[tuple[NodeId, Sequence[InstanceEntry]]]:
         """Each origin with its instances, starting with this node's possibly unsigned ones."""
-        node, received = self._context.node, self._manifests.received(study_uid)
-        stored = self._manifests.stored(study_uid)  # second, as a mark precedes its instances
-        if marked := [each for each in stored if each.origin == node and each.additions]:
+        node = self._context.node
+        received = self._manifests.received(study_uid)
+        # Read second: a mark is stored before its instances, so none of them lacks its mark.
+        stored = self._manifests.stored(study_uid)
+        if marked := [
+            manifest for manifest in stored if manifest.origin == node and manifest.additions
+        ]:
             stored = (replace(marked[0], version=0, entries=received), *stored)
         elif entries := self._left(study_uid, node, received):
             yield node, entries
-        for each in (share for manifest in stored for share in shares(manifest)):
-            if entries := self._left(study_uid, each.origin, each.entries, each.version):
-                yield each.origin, entries
+        for part in (share for manifest in stored for share in shares(manifest)):
+            if entries := self._left(study_uid, part.origin, part.entries, part.version):
+                yield part.origin, entries
 
     def _left(
         self, study_uid: str, origin: NodeId, entries: Sequence[InstanceEntry], version: int = 0
@@ -315,4 +339,6 @@ class Ownership:
 
 
 def _modalities(manifests: Sequence[Manifest]) -> frozenset[str]:
-    return frozenset(e.modality for each in manifests for e in each.entries if is_image(e))
+    return frozenset(
+        entry.modality for manifest in manifests for entry in manifest.entries if is_image(entry)
+    )

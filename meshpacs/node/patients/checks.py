@@ -45,7 +45,8 @@ def missing_issuer(context: NodeContext) -> Iterator[Problem]:
 
 def shared_issuer(context: NodeContext) -> Iterator[Problem]:
     """Report members that use this clinic's Issuer of Patient ID, as the sites of one clinic do."""
-    issuers, names = context.roster.issuers, context.names()
+    issuers = context.roster.issuers
+    names = context.names()
     own = issuers.get(context.node)
     others = [
         names[node]
@@ -65,7 +66,8 @@ def former_issuer(context: NodeContext) -> Iterator[Problem]:
     """Report that a clinic has rejoined with a new default issuer for the same Patient IDs."""
     if context.is_dedicated_relay:
         return
-    config, roster = context.config.config, context.roster
+    config = context.config.config
+    roster = context.roster
     former = [
         roster.issuers[node]
         for node, name in context.chosen_names().items()
@@ -76,5 +78,5 @@ def former_issuer(context: NodeContext) -> Iterator[Problem]:
             Health.FINE,
             "A former member with this name had the Issuer of Patient ID {former}. Its studies are "
             "only possible priors of this clinic's patients.",
-            "If that was this clinic: `meshpacs config set dicom.issuer={quote} --restart`.",
-        ).format(former=former[0], quote=quote(former[0]))
+            "If that was this clinic: `meshpacs config set dicom.issuer={quoted} --restart`.",
+        ).format(former=former[0], quoted=quote(former[0]))

@@ -48,8 +48,8 @@ class _Decisions:
         self._by_number: dict[str, list[tuple[PatientLink, Known, Known]]] = {}
         self.all: dict[PatientLink, None] = {}
         """The decisions, the oldest first."""
-        for each in decisions:
-            self.add(each)
+        for decision in decisions:
+            self.add(decision)
 
     def add(self, decision: PatientLink) -> None:
         self.all[decision] = None
@@ -60,7 +60,9 @@ class _Decisions:
     def discard(self, decision: PatientLink) -> None:
         self.all.pop(decision, None)
         for end in decision.patients or (decision.first, decision.second):
-            self._by_number[end.number] = [e for e in self.naming(end.number) if e[0] != decision]
+            self._by_number[end.number] = [
+                entry for entry in self.naming(end.number) if entry[0] != decision
+            ]
 
     def naming(self, number: str) -> list[tuple[PatientLink, Known, Known]]:
         """Each decision that names this Patient ID, with that patient and the other one."""
@@ -68,7 +70,7 @@ class _Decisions:
 
     def about(self, patient: Known) -> Iterator[tuple[PatientLink, Known, Known]]:
         """Like `naming`, but only the decisions about this person."""
-        return (each for each in self.naming(patient.number) if is_named_by(patient, each[1]))
+        return (entry for entry in self.naming(patient.number) if is_named_by(patient, entry[1]))
 
 
 class _Graph:
@@ -76,7 +78,8 @@ class _Graph:
 
     def __init__(self, document: _Document) -> None:
         self.document = document
-        self.links, self.rejections = _Decisions(document.links), _Decisions(document.rejected)
+        self.links = _Decisions(document.links)
+        self.rejections = _Decisions(document.rejected)
 
     def changed(self) -> _Document:
         return _Document(tuple(self.links.all), tuple(self.rejections.all))
@@ -93,9 +96,9 @@ class _Graph:
 
         found: dict[PatientLink, Known] = {}
         reached: list[Known] = [patient]
-        for each in reached:
-            for link, near, other in self.links.about(each):
-                is_doubted = only_certain and (link.is_temporary or may_be_twins(each, near))
+        for current in reached:
+            for link, near, other in self.links.about(current):
+                is_doubted = only_certain and (link.is_temporary or may_be_twins(current, near))
                 if is_doubted or not link.leads_from(near):
                     continue
                 if link not in found and not is_rejected(near) and not is_rejected(other):
@@ -119,13 +122,14 @@ class _Graph:
         return {decision for decision in stored if decision.as_made in made}
 
     def between(self, one: StudyPatient, other: StudyPatient) -> bool | None:
-        ids, pair = {one.patient_id, other.patient_id}, {one, other}
+        ids = {one.patient_id, other.patient_id}
+        pair = {one, other}
         for same, decisions in ((True, self.links), (False, self.rejections)):
             if any(
-                {e.first, e.second} == ids
-                and all(each.number or each in (e.patients or ()) for each in pair)
-                and (e.first != e.second or {*(e.patients or ())} == pair)
-                for e, _, _ in decisions.naming(one.number or other.number)
+                {link.first, link.second} == ids
+                and all(end.number or end in (link.patients or ()) for end in pair)
+                and (link.first != link.second or {*(link.patients or ())} == pair)
+                for link, _, _ in decisions.naming(one.number or other.number)
             ):
                 return same
         return None
@@ -142,26 +146,33 @@ class _Graph:
     ) -> None:
         """Like `PatientLinks.decide`, in memory. It changes nothing if it raises."""
         both = self.links, self.rejections
-        former = {e for e, _, end in self.links.about(one) if is_named_by(other, end)}
+        former = {link for link, _, end in self.links.about(one) if is_named_by(other, end)}
         if same:  # a merge stays, because the notes about its studies refer to its link
-            merges = sorted((each for each in former if each.is_merge), key=lambda each: each.at_us)
+            merges = sorted((link for link in former if link.is_merge), key=lambda link: link.at_us)
             if merges and (not is_merge or merges[-1].first == one.patient_id):
                 return
             former -= {*merges}
-        former |= {each for each, *pair in self.rejections_of(one) if is_meant(other, *pair[::-1])}
+        former |= {
+            rejection
+            for rejection, *pair in self.rejections_of(one)
+            if is_meant(other, *pair[::-1])
+        }
         former = self.under_all_ids(former)
-        count = sum(len(each.all) for each in both) - len(former)
+        count = sum(len(decisions.all) for decisions in both) - len(former)
         if same is not None and count >= MAX_PATIENT_LINKS:
             raise LocalFault("There are {limit} links.", "Unlink old ones.").format(
                 limit=MAX_PATIENT_LINKS
             )
         if same:
             self._check_size(one, other, former)
-        for decisions, each in product(both, former):
-            decisions.discard(each)
+        for decisions, decision in product(both, former):
+            decisions.discard(decision)
         if same is not None:
             # The time identifies a decision.
-            last_us = max((next(reversed(e.all)).at_us for e in both if e.all), default=0)
+            last_us = max(
+                (next(reversed(decisions.all)).at_us for decisions in both if decisions.all),
+                default=0,
+            )
             at_us = max(wall_us(), last_us + 1)
             new = PatientLink(one.patient_id, other.patient_id, by, at_us, (one, other), is_merge)
             new = replace(
@@ -170,7 +181,7 @@ class _Graph:
             (self.links if same else self.rejections).add(new)
 
     def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
-        links = {link for each in (one, other) for link, _ in self.links_of(each)} - former
+        links = {link for patient in (one, other) for link, _ in self.links_of(patient)} - former
         if len(links) + 2 > MAX_IDS_OF_PERSON:
             raise LocalFault(
                 "One person would have {n} Patient IDs.",
@@ -199,15 +210,16 @@ class PatientLinks:
         With `only_adds`, a lost link was replaced by one that a restore would not bring back.
         """
         now = self._file.now
-        lost = {e.credential for e in (*(() if only_adds else now.links), *now.rejected)}
-        lost -= {each.credential for each in (*document.links, *document.rejected)}
+        lost = {link.credential for link in (*(() if only_adds else now.links), *now.rejected)}
+        lost -= {link.credential for link in (*document.links, *document.rejected)}
         self._file.write(document)
         self.removed |= lost
         self.revision += 1
         record_change(self._file.path.parent, "", lost)
 
     def _read(self) -> _Graph:
-        now, graph = self._file.now, self._graph
+        now = self._file.now
+        graph = self._graph
         if graph is None or graph.document is not now:
             graph = self._graph = _Graph(now)
         return graph
@@ -228,18 +240,18 @@ class PatientLinks:
         `with_temporary` includes those that the patient had while unidentified.
         """
         reached = self._reached(patient_id, with_temporary=with_temporary)
-        return tuple(each for each in reached if isinstance(each, PatientId))
+        return tuple(end for end in reached if isinstance(end, PatientId))
 
     def linked_studies(self, patient_id: PatientId) -> list[str]:
         """The studies without a Patient ID that are linked with this one, even indirectly."""
         reached = self._reached(patient_id)
-        return [each.study_uid for each in reached if isinstance(each, StudyPatient)]
+        return [end.study_uid for end in reached if isinstance(end, StudyPatient)]
 
     def _reached(self, patient_id: PatientId, *, with_temporary: bool = True) -> list[Known]:
         links = self._read().links
         found: list[Known] = [patient_id]
-        for each in found:
-            for link, near, end in links.about(each):
+        for current in found:
+            for link, near, end in links.about(current):
                 if not link.leads_from(near) or (link.is_temporary and not with_temporary):
                     continue
                 other = PatientId(end.number, end.issuer) if end.number else end
@@ -250,7 +262,7 @@ class PatientLinks:
     def merges_into(self, number: str) -> list[PatientLink]:
         """The merges whose surviving patient has this Patient ID."""
         found = self._read().links.naming(number)
-        return [each for each, _, _ in found if each.is_merge and each.second.number == number]
+        return [link for link, _, _ in found if link.is_merge and link.second.number == number]
 
     def identifications(self, temporary: PatientId) -> list[PatientLink]:
         """The merges of the unidentified patients who had this ID."""
@@ -267,11 +279,11 @@ class PatientLinks:
         except Damaged:  # searches and retrievals must go on
             return []
         found = [former]
-        for each in found:
-            for link, _, _ in links.naming(each.number):
-                is_former = each in (link.first, replace(link.first, issuer=""))
+        for current in found:
+            for link, _, _ in links.naming(current.number):
+                is_former = current in (link.first, replace(link.first, issuer=""))
                 if link.is_merge and is_former and link.second not in found:
-                    if len({e.second for e in self.identifications(link.first)}) > 1:
+                    if len({later.second for later in self.identifications(link.first)}) > 1:
                         return []
                     found.append(link.second)
         return found[1:]
@@ -280,17 +292,18 @@ class PatientLinks:
         """The links and rejections that hold a patient's name or birth date."""
         graph = self._read()
         found = *graph.links.about(patient), *graph.rejections.about(patient)
-        return [each for each, _, _ in found if each.patients]
+        return [link for link, _, _ in found if link.patients]
 
     def person(self, study: Match) -> Person:
         """The patient of a study, with the links and rejections that staff have decided on."""
         own = patient_in(study.record)
         linked = tuple(other for _, other in self.links_of(own))
-        rejected = (pair[1:] for each in (own, *linked) for pair in self.rejections_of(each))
+        rejected = (pair[1:] for patient in (own, *linked) for pair in self.rejections_of(patient))
         certain = self._read().links_of(own, only_certain=True) if linked else []
         confirmed = [other for _, other in certain]
         doubtful = frozenset(linked).difference(confirmed)
-        linked += tuple(each for each in confirmed if each not in linked)  # a link between twins
+        # This adds links between twins.
+        linked += tuple(patient for patient in confirmed if patient not in linked)
         return Person(study, linked, tuple(rejected), doubtful=doubtful)
 
     def links_of(self, patient: StudyPatient) -> list[tuple[PatientLink, Known]]:
@@ -312,7 +325,7 @@ class PatientLinks:
             return Decision.REJECTED
         for ours, theirs in pairs:
             # A link of release 0.2.0 has no names, so it says nothing about two people with one ID.
-            is_named = any(is_named_by(theirs.patient, each) for each in ours.described[1:])
+            is_named = any(is_named_by(theirs.patient, patient) for patient in ours.described[1:])
             if ours.is_linked_with(theirs.patient) and (is_named or one.number != other.number):
                 return Decision.LINKED
         return Decision.NONE
@@ -323,7 +336,9 @@ class PatientLinks:
         naming = *graph.links.naming(patient.number), *graph.rejections.naming(patient.number)
         record = record_of(patient)
         issuers = {named.issuer for _, named, _ in naming}
-        return [self.person(Match(record | {ISSUER_OF_PATIENT_ID: (e,)}, ())) for e in issuers]
+        return [
+            self.person(Match(record | {ISSUER_OF_PATIENT_ID: (issuer,)}, ())) for issuer in issuers
+        ]
 
     def between(self, one: StudyPatient, other: StudyPatient) -> bool | None:
         """Whether staff have linked two patients or rejected their match; None if neither."""
@@ -353,7 +368,8 @@ class PatientLinks:
 
         Returns for each whether it was new, or why it is refused.
         """
-        graph, results = _Graph(self._file.now), list[bool | LocalFault]()
+        graph = _Graph(self._file.now)
+        results = list[bool | LocalFault]()
         for one, other, by, same in decisions:
             try:
                 if (known := graph.between(one, other)) is None:
@@ -372,14 +388,15 @@ class PatientLinks:
 
     def restore(self, decisions: Iterable[PatientLink], *, same: bool) -> None:
         """Add links or rejections again. One that staff have overruled counts as removed."""
-        graph, overruled = _Graph(self._file.now), set()
-        for each in {each.at_us: each for each in decisions}.values():
-            if each.credential in self.removed or not each.patients:
+        graph = _Graph(self._file.now)
+        overruled = set()
+        for decision in {decision.at_us: decision for decision in decisions}.values():
+            if decision.credential in self.removed or not decision.patients:
                 continue
-            if graph.between(*each.patients) in (None, same):
-                (graph.links if same else graph.rejections).add(each)
+            if graph.between(*decision.patients) in (None, same):
+                (graph.links if same else graph.rejections).add(decision)
             else:
-                overruled.add(each.credential)
+                overruled.add(decision.credential)
         self.removed |= overruled
         record_change(self._file.path.parent, "", overruled)
         self._write(graph.changed())
@@ -400,22 +417,23 @@ class PatientLinks:
 
         Decisions about the Patient IDs in `erased` come without names, as after `remove_names`.
         """
-        own, old = self._file.now, JsonFile(file, _Document, "link the patients again").read()
-        judged = {frozenset((each.first, each.second)) for each in (*own.links, *own.rejected)}
+        own = self._file.now
+        old = JsonFile(file, _Document, "link the patients again").read()
+        judged = {frozenset((link.first, link.second)) for link in (*own.links, *own.rejected)}
 
         def new(decisions: Iterable[PatientLink]) -> Iterator[PatientLink]:
             return (
-                each
-                for each in decisions
-                if frozenset((each.first, each.second)) not in judged
-                and not is_removed(each.credential)
+                link
+                for link in decisions
+                if frozenset((link.first, link.second)) not in judged
+                and not is_removed(link.credential)
             )
 
         def is_erased(decision: PatientLink) -> bool:
             return decision.first.number in erased or decision.second.number in erased
 
-        links = (_without_names(each) if is_erased(each) else each for each in new(old.links))
-        rejected = (each for each in new(old.rejected) if not is_erased(each))
+        links = (_without_names(link) if is_erased(link) else link for link in new(old.links))
+        rejected = (rejection for rejection in new(old.rejected) if not is_erased(rejection))
         both = _Document((*links, *own.links), (*rejected, *own.rejected))
         if both != own:
             self._write(both, only_adds=True)
@@ -423,21 +441,28 @@ class PatientLinks:
     def remove(self, is_wanted: Callable[[PatientLink], bool]) -> list[PatientLink]:
         """Remove some links and rejections, and return them."""
         both = self.all(), self.rejected()
-        removed = [each for decisions in both for each in decisions if is_wanted(each)]
+        removed = [link for decisions in both for link in decisions if is_wanted(link)]
         if removed:
-            self._write(_Document(*(tuple(e for e in each if not is_wanted(e)) for each in both)))
+            self._write(
+                _Document(
+                    *(
+                        tuple(link for link in decisions if not is_wanted(link))
+                        for decisions in both
+                    )
+                )
+            )
         return removed
 
     def remove_names(self, decisions: Collection[PatientLink]) -> None:
         """Remove these rejections, and the names in these links. Restrictions need the IDs."""
         decisions = self._read().under_all_ids(decisions)
-        links = tuple(_without_names(each) if each in decisions else each for each in self.all())
-        rejected = tuple(each for each in self.rejected() if each not in decisions)
+        links = tuple(_without_names(link) if link in decisions else link for link in self.all())
+        rejected = tuple(rejection for rejection in self.rejected() if rejection not in decisions)
         self._write(_Document(links, rejected))
 
 
 def _without_names(link: PatientLink) -> PatientLink:
     if link.patients is None:
         return link
-    one, other = (replace(each, patient_name="", birth_date="") for each in link.patients)
+    one, other = (replace(patient, patient_name="", birth_date="") for patient in link.patients)
     return replace(link, patients=(one, other), study_uids=(), judged=None)

@@ -183,11 +183,11 @@ class Patients(Component):
         found = await self.search(_query((PATIENT_ID, (own.number,))))
         if found.truncated or _silent(found):
             return None
-        patients = ((study_uid_of(each), patient_in(each.record)) for each in found.matches)
+        patients = ((study_uid_of(match), patient_in(match.record)) for match in found.matches)
         return [
             uid
-            for uid, each in patients
-            if may_be(each.patient_id, own.patient_id) and not compare(own, each).is_other
+            for uid, other in patients
+            if may_be(other.patient_id, own.patient_id) and not compare(own, other).is_other
         ]
 
     async def check_unused(self, patient: StudyPatient, accession: str) -> None:
@@ -203,9 +203,9 @@ class Patients(Component):
         ):
             if value and not {"*", "?"} & set(value):
                 found = await self.search(_query((tag, (value,))), local_only=True)
-                known = [patient_in(each.record) for each in found.matches]
-                known = [each for each in known if each.issuer == own.issuer]
-                if known and not any(compare(own, each).is_id_confirmed for each in known):
+                known = [patient_in(match.record) for match in found.matches]
+                known = [other for other in known if other.issuer == own.issuer]
+                if known and not any(compare(own, other).is_id_confirmed for other in known):
                     raise InUse(what, "Check it, and the name and birth date.")
 
     async def person_of(self, study_uid: str) -> Person:
@@ -240,7 +240,7 @@ class Patients(Component):
 
     def refuse_mixed(self, matches: Iterable[Match]) -> None:
         """Raise `MixedStudy` if one of these matches belongs to a study with two people."""
-        if any(self.is_mixed(each.patients) for each in matches):
+        if any(self.is_mixed(match.patients) for match in matches):
             raise MixedStudy(
                 "The study has images of two patients.",
                 "Correct the patient at the clinic that owns the study.",
@@ -248,7 +248,7 @@ class Patients(Component):
 
     def preferred(self, matches: Sequence[Match]) -> Match:
         """The match of one person's study that has this clinic's Patient ID, or else the first."""
-        own = (each for each in matches if patient_id_in(each.record).issuer == self._issuer())
+        own = (match for match in matches if patient_id_in(match.record).issuer == self._issuer())
         return next(own, matches[0])
 
     async def _search_patient(self, study_uid: str) -> Match:
@@ -270,7 +270,7 @@ class Patients(Component):
         query = _query((STUDY_INSTANCE_UID, (study_uid,)))
         found = await self.search(query, local_only=True)
         if not found.matches or not all(
-            patient_id_in(each.record).issuer for each in found.matches
+            patient_id_in(match.record).issuer for match in found.matches
         ):
             # The clinic that issued the Patient ID may know more than a copy of the study.
             found = await self.search(query)
@@ -293,7 +293,9 @@ class Patients(Component):
         A link keeps the names that it was made with. One that no study here has any more was
         replaced by a correction, and may be a stranger's.
         """
-        numbers = tuple({each.number for person in people for each in person.numbers} - {""})
+        numbers = tuple(
+            {patient_id.number for person in people for patient_id in person.numbers} - {""}
+        )
         here: dict[str, list[Match]] = {}
         for at in range(0, len(numbers), MAX_VALUES_PER_KEY):
             query = _query((PATIENT_ID, numbers[at : at + MAX_VALUES_PER_KEY]))
@@ -301,11 +303,13 @@ class Patients(Component):
                 here.setdefault(patient_id_in(match.record).number, []).append(match)
 
         def with_names(person: Person) -> Person:
-            studies = [m for each in person.numbers for m in here.get(each.number, ())]
-            stored = [patient_in(each.record) for each in studies if person.has(each)]
-            ids = {patient_id_in(each.record) for each in studies}
-            linked = (each for each in person.described[1:] if each.patient_id not in ids)
-            others = dict.fromkeys(each for each in (*stored, *linked) if each != person.patient)
+            studies = [m for patient_id in person.numbers for m in here.get(patient_id.number, ())]
+            stored = [patient_in(study.record) for study in studies if person.has(study)]
+            ids = {patient_id_in(study.record) for study in studies}
+            linked = (patient for patient in person.described[1:] if patient.patient_id not in ids)
+            others = dict.fromkeys(
+                patient for patient in (*stored, *linked) if patient != person.patient
+            )
             return replace(person, others=tuple(others))
 
         return [*map(with_names, people)]
@@ -362,7 +366,7 @@ class Patients(Component):
 
     def clinic_with(self, issuer: str) -> NodeId | None:
         """The member with this Issuer of Patient ID; None if there is none, or several."""
-        members = [node for node, each in self.issuers().items() if each == issuer]
+        members = [node for node, its_issuer in self.issuers().items() if its_issuer == issuer]
         return members[0] if len(members) == 1 else None
 
     async def studies_with_own_id(self, patient_id: str) -> list[Match]:
@@ -423,16 +427,17 @@ class Patients(Component):
         people = [*map(self.person, {patient_in(m.record): m for m in matches}.values())]
         if described and described.patient_name:
             named = [
-                e
-                for e in people
-                if e.patient.patient_name and compare(described, e.patient, Ids.LINKED).is_same
+                person
+                for person in people
+                if person.patient.patient_name
+                and compare(described, person.patient, Ids.LINKED).is_same
             ]
             if named and are_one_person(named):
                 return named[0]
         for person in people:
             if all(map(person.has, matches)):
                 return person
-        other = next(each for each in matches if not people[0].has(each))
+        other = next(match for match in matches if not people[0].has(match))
         raise LocalFault(
             "Several patients have this Patient ID: {one}; and {other}.",
             "Search by name. If they are one person, open one study and confirm the other as its "
@@ -447,11 +452,14 @@ class Patients(Component):
     async def _studies_with(self, patient_id: PatientId, *, names_patient: bool) -> list[Match]:
         patient_id = replace(patient_id, issuer=patient_id.issuer or self._issuer())
         ids = patient_id, *self.links.survivors(patient_id)
-        query = _query((PATIENT_ID, tuple(each.number for each in ids)))
+        query = _query((PATIENT_ID, tuple(patient_id.number for patient_id in ids)))
         found = await self.search(
             query, local_only=not patient_id.issuer, names_patient=names_patient
         )
-        by_id = ([m for m in found.matches if patient_id_in(m.record) == each] for each in ids)
+        by_id = (
+            [m for m in found.matches if patient_id_in(m.record) == patient_id]
+            for patient_id in ids
+        )
         matches = next(filter(None, by_id), None)
         if not matches:
             if patient_id.issuer != self._issuer():
@@ -475,7 +483,9 @@ class Patients(Component):
             found = await self.studies(await self.person_with(patient_id))
             return tuple(map(study_uid_of, found.matches))
         wanted = self.links.linked_ids(self._with_issuer(patient_id))
-        found = await self.search(_query((PATIENT_ID, tuple(each.number for each in wanted))))
+        found = await self.search(
+            _query((PATIENT_ID, tuple(patient_id.number for patient_id in wanted)))
+        )
         return tuple(study_uid_of(m) for m in found.matches if patient_id_in(m.record) in wanted)
 
     async def similar(self, patient_name: str, birth_date: str) -> tuple[PatientView, ...]:
@@ -494,7 +504,8 @@ class Patients(Component):
             if compare(sought, patient_in(match.record), Ids.LINKED)
             in (Reason.EQUAL, Reason.SPELLING, Reason.UNIDENTIFIED)
         )
-        views, own = _patients(namesakes, self.links), self._issuer()
+        views = _patients(namesakes, self.links)
+        own = self._issuer()
         return tuple(sorted(views, key=lambda view: view.issuer != own))
 
     # ------------------------------------------------------------ decisions of staff
@@ -542,9 +553,10 @@ class Patients(Component):
         is_one_study = study_uid == other_uid and is_uid(study_uid)
         people = await self.people_in(study_uid, everywhere=True) if is_one_study else []
         if len(people) == 2:
-            one, other = sorted(people, key=lambda each: each.patient.issuer != self.own_issuer)
+            one, other = sorted(people, key=lambda person: person.patient.issuer != self.own_issuer)
         else:
-            one, other = await self.person_of(study_uid), await self.person_of(other_uid)
+            one = await self.person_of(study_uid)
+            other = await self.person_of(other_uid)
         return MatchView(
             (one.patient, other.patient), one.relation(other.study), one.comparison(other.study)
         )
@@ -576,7 +588,8 @@ class Patients(Component):
     ) -> None:
         """Like `decide`, for the patient of a worklist entry, who need not have a study yet."""
         own_id = self._with_issuer(parse_patient_id(patient_id_in(scheduled.record).number))
-        patient, other = patient_in(scheduled.record), (await self.person_of(other_uid)).patient
+        patient = patient_in(scheduled.record)
+        other = (await self.person_of(other_uid)).patient
         keep = partial(self.keep_decision, other=other, by=by, same=same, study_uids=(other_uid,))
         await keep(patient)
         if patient.issuer not in (own_id.issuer, *self.issuers().values()):
@@ -623,10 +636,12 @@ class Patients(Component):
         """Make the decisions that are new. Returns for each why it is refused, if it is."""
         async with self._changing:
             results = await trio.to_thread.run_sync(self.links.add_new, decisions)
-        for each, result in zip(decisions, results, strict=True):
+        for decision, result in zip(decisions, results, strict=True):
             if result is True:
-                self._note(each.one.patient_id, each.other.patient_id, DECISIONS[each.same])
-        return [each if isinstance(each, LocalFault) else None for each in results]
+                self._note(
+                    decision.one.patient_id, decision.other.patient_id, DECISIONS[decision.same]
+                )
+        return [result if isinstance(result, LocalFault) else None for result in results]
 
     def links_with(self, patient_id: PatientId) -> set[PatientLink]:
         """The links of a Patient ID.
@@ -635,7 +650,7 @@ class Patients(Component):
             LocalFault: there are none.
         """
         patient_id = self._with_issuer(patient_id)
-        links = {each for each in self.links.all() if patient_id in (each.first, each.second)}
+        links = {link for link in self.links.all() if patient_id in (link.first, link.second)}
         if not links:
             what = "{id} is linked with no other Patient ID."
             raise LocalFault(what, "`meshpacs patient links` shows all.").format(id=patient_id)
@@ -657,8 +672,8 @@ class Patients(Component):
         """Remove some links and rejections, and return their number."""
         async with self._changing:
             removed = await trio.to_thread.run_sync(self.links.remove, is_wanted)
-        for each in removed:
-            self._note(each.first, each.second, DECISIONS[None])
+        for link in removed:
+            self._note(link.first, link.second, DECISIONS[None])
             log.info("patient_numbers_unlinked", by=by)
         return len(removed)
 
@@ -666,8 +681,8 @@ class Patients(Component):
         """Remove the names and birth dates from decisions about an erased patient."""
         async with self._changing:
             await trio.to_thread.run_sync(self.links.remove_names, decisions)
-        for each in decisions:
-            self._note(each.first, each.second, "an erasure ended the decision about")
+        for decision in decisions:
+            self._note(decision.first, decision.second, "an erasure ended the decision about")
 
     async def adopt(
         self, file: Path, is_removed: Callable[[str], bool], erased: Collection[str]
@@ -697,7 +712,7 @@ def _query(*keys: tuple[int, tuple[str, ...]]) -> Query:
 
 
 def _is_of(match: Match, ids: Collection[PatientId]) -> bool:
-    return not ids or any(may_be(patient_id_in(match.record), each) for each in ids)
+    return not ids or any(may_be(patient_id_in(match.record), patient_id) for patient_id in ids)
 
 
 def may_be(found: PatientId, wanted: PatientId) -> bool:
@@ -712,14 +727,15 @@ def _patients(found: Iterable[Match], decisions: PatientLinks) -> tuple[PatientV
     studies: dict[StudyPatient, int] = {}
     for patient in (patient_in(match.record) for match in found):
         if patient.number and patient.issuer:
-            probable = (e for e in studies if compare(e, patient).is_probable)
+            probable = (other for other in studies if compare(other, patient).is_probable)
             first = next(
-                (e for e in probable if decisions.between(e, patient) is not False), patient
+                (other for other in probable if decisions.between(other, patient) is not False),
+                patient,
             )
             studies[first] = studies.get(first, 0) + 1
     return tuple(
-        PatientView(each.number, each.issuer, each.patient_name, each.birth_date, count)
-        for each, count in studies.items()
+        PatientView(patient.number, patient.issuer, patient.patient_name, patient.birth_date, count)
+        for patient, count in studies.items()
     )
 
 

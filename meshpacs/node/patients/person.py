@@ -51,7 +51,8 @@ def patient_in(record: Record) -> StudyPatient:
 
     An invalid birth date, such as 00000000, counts as absent.
     """
-    patient_id, born = patient_id_in(record), stripped_text(record, BIRTH_DATE)
+    patient_id = patient_id_in(record)
+    born = stripped_text(record, BIRTH_DATE)
     return StudyPatient(
         patient_id.number,
         patient_id.issuer,
@@ -153,13 +154,13 @@ class Person(Frozen):
     @property
     def described(self) -> tuple[StudyPatient, ...]:
         """The study's patient, and the further names: by default those of the linked patients."""
-        linked = (each for each in self.linked if isinstance(each, StudyPatient))
+        linked = (end for end in self.linked if isinstance(end, StudyPatient))
         return self.patient, *(linked if self.others is None else self.others)
 
     @property
     def numbers(self) -> tuple[PatientId, ...]:
         """The study's Patient ID, and those that are linked with it."""
-        linked = (PatientId(each.number, each.issuer) for each in self.linked if each.number)
+        linked = (PatientId(end.number, end.issuer) for end in self.linked if end.number)
         return tuple(dict.fromkeys((patient_id_in(self.study.record), *linked)))
 
     def has(self, match: Match) -> bool:
@@ -168,7 +169,8 @@ class Person(Frozen):
 
     def relation(self, match: Match) -> Relation:
         """Whether a study, series or instance with `PERSON_TAGS` is of this person."""
-        own, other = self.patient, patient_in(match.record)
+        own = self.patient
+        other = patient_in(match.record)
         # Each clinic that receives a study gives it its own issuer.
         is_alike = other == own or (
             bool(own.patient_name) and replace(other, issuer=own.issuer) == own
@@ -183,10 +185,12 @@ class Person(Frozen):
             or self._is_of_same_clinic(match)
         ):
             return Relation.SAME
-        ids = {*self.numbers, *(each.patient_id for each in self.described)}
+        ids = {*self.numbers, *(patient.patient_id for patient in self.described)}
         has_own_id = other.number and other.issuer and other.patient_id in ids
-        is_namesake = any(compare(e, other).is_same_or(Reason.NAMESAKE) for e in self.described)
-        alike = max(alike_names(each, other) for each in self.described)
+        is_namesake = any(
+            compare(patient, other).is_same_or(Reason.NAMESAKE) for patient in self.described
+        )
+        alike = max(alike_names(patient, other) for patient in self.described)
         if has_own_id or is_namesake or alike == 2:
             return Relation.POSSIBLE
         return (
@@ -206,9 +210,9 @@ class Person(Frozen):
     def is_linked_with(self, other: StudyPatient) -> bool:
         """Whether staff have confirmed that a patient is this person."""
         return any(
-            is_named_by(other, each) and not may_be_twins(other, each)
-            for each in self.linked
-            if each not in self.doubtful
+            is_named_by(other, end) and not may_be_twins(other, end)
+            for end in self.linked
+            if end not in self.doubtful
         )
 
     def _is_of_same_clinic(self, match: Match) -> bool:
@@ -216,7 +220,9 @@ class Person(Frozen):
 
         This identifies a patient who has neither an issuer nor a birth date.
         """
-        own, other, study = self.patient, patient_in(match.record), self.study
+        own = self.patient
+        other = patient_in(match.record)
+        study = self.study
         if not (own.number and own.patient_name and are_identical(own, other)):
             return False
         if match.origin or study.origin:
@@ -250,7 +256,7 @@ class Person(Frozen):
 
 def are_one_person(people: Iterable[Person]) -> bool:
     """Whether the patients of studies with one Patient ID and issuer are certainly one person."""
-    different = {each.patient: each for each in people}.values()
+    different = {person.patient: person for person in people}.values()
 
     def is_same(one: Person, other: Person) -> bool:
         relation = one.relation(other.study)
@@ -259,12 +265,15 @@ def are_one_person(people: Iterable[Person]) -> bool:
             and compare(one.patient, other.patient, Ids.ONE_ISSUER).is_probable
         )
 
-    return not different or any(all(is_same(one, each) for each in different) for one in different)
+    return not different or any(
+        all(is_same(one, other) for other in different) for one in different
+    )
 
 
 def comparison_of(record: Record, other_record: Record) -> Comparison:
     """How the patients of two records differ."""
-    own, other = patient_in(record), patient_in(other_record)
+    own = patient_in(record)
+    other = patient_in(other_record)
     parts = compare_parts(own.patient_name, other.patient_name)
     has_other_name = not are_same_name(own.patient_name, other.patient_name)
     differs = {
@@ -278,7 +287,7 @@ def comparison_of(record: Record, other_record: Record) -> Comparison:
     is_identified = is_full_name(own.patient_name) and compare(own, other, Ids.LINKED).is_same
     has_other_given_name = parts.given is not Nearness.EQUAL and not is_identified
     return Comparison(
-        differences=tuple(each for each in Difference if differs[each]),
+        differences=tuple(difference for difference in Difference if differs[difference]),
         may_be_twin=is_of_family and (has_other_given_name or differs[Difference.SEX]),
     )
 

@@ -34,7 +34,8 @@ async def _check(
 
 @ROUTES.add("POST /v1/patients/priors")
 async def _priors(patients: Patients, names: Names, *, study_uid: str) -> object:
-    timeline, known = await find_timeline(patients, study_uid, is_asked=True), names()
+    timeline = await find_timeline(patients, study_uid, is_asked=True)
+    known = names()
     members = dict.fromkeys(timeline.missing + timeline.withholding)
     missing = [known.get(member) or short(member) for member in members]
     unsought = timeline.unsought if timeline.withholding else None

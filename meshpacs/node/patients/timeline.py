@@ -55,7 +55,7 @@ class Timeline(Frozen):
         return [n for n in self.missing if not (n in self.absences and self.absences[n].covered)]
 
     def of(self, relation: Relation) -> list[Match]:
-        return [match for match, each in self.studies if each is relation]
+        return [match for match, its_relation in self.studies if its_relation is relation]
 
     def is_matching(self, study: Match, relation: Relation) -> bool:
         return relation is Relation.POSSIBLE and study_uid_of(study) in self.matching
@@ -136,9 +136,14 @@ async def _find_timelines(
     *,
     is_asked: bool = False,
 ) -> list[Timeline]:
-    described = [each for person in people for each in person.described]
-    if len({(e.patient_name, e.birth_date) for e in described}) > MAX_NAMED_PATIENTS and people[1:]:
-        half, find = len(people) // 2, partial(_find_timelines, patients, not_asked=not_asked)
+    described = [patient for person in people for patient in person.described]
+    if (
+        len({(patient.patient_name, patient.birth_date) for patient in described})
+        > MAX_NAMED_PATIENTS
+        and people[1:]
+    ):
+        half = len(people) // 2
+        find = partial(_find_timelines, patients, not_asked=not_asked)
         return await find(people[:half]) + await find(people[half:])
     unasked = not_asked.clinics if not_asked else ()
     local_only = bool(unasked)
@@ -159,16 +164,20 @@ async def _find_timelines(
                 nursery.start_soon(search, replace(query, named=names, order=order))
     except ExceptionGroup as group:
         raise fault_within(group) or group from None
-    found = {(study_uid_of(m), patient_in(m.record)): m for each in results for m in each.matches}
+    found = {
+        (study_uid_of(m), patient_in(m.record)): m for result in results for m in result.matches
+    }
     by_value: dict[tuple[int, str], list[Match]] = {}
     for (_, patient), match in found.items():
         for key in _keys(patient):
             by_value.setdefault(key, []).append(match)
-    reports = [each.report for each in results if each.report is not None]
-    withholding = tuple(sorted({node for each in reports for node in each.withholding})) + unasked
-    answers = [m for each in reports for m in each.asked if m.status is not Status.ANSWERED]
+    reports = [result.report for result in results if result.report is not None]
+    withholding = (
+        tuple(sorted({node for report in reports for node in report.withholding})) + unasked
+    )
+    answers = [m for report in reports for m in report.asked if m.status is not Status.ANSWERED]
     missing = {m.node: m.absence for m in sorted(answers, key=lambda m: not m.is_covered)}
-    absences = {node: each for node, each in missing.items() if each is not None}
+    absences = {node: member for node, member in missing.items() if member is not None}
     asked = frozenset(member.node for report in reports for member in report.asked)
     answered = asked.difference(missing, withholding)
     may_match = patients.is_matching_on() and not local_only
@@ -180,7 +189,7 @@ async def _find_timelines(
             candidates, key=lambda m: (moment_of(m.record), study_uid_of(m)), reverse=True
         )
         judged = ((match, person.relation(match)) for match in newest_first)
-        studies = tuple(each for each in judged if each[1] is not Relation.OTHER)
+        studies = tuple(pair for pair in judged if pair[1] is not Relation.OTHER)
         why = not_asked.why if not_asked else _placeholder(person)
         timeline = Timeline(
             person, studies, tuple(sorted(missing)), withholding, why, absences, answered=answered
@@ -237,13 +246,17 @@ async def _search(
 
 
 def _placeholder(person: Person) -> Unsought | None:
-    names = (NamedPatient(each.patient_name, each.birth_date) for each in person.described)
+    names = (NamedPatient(patient.patient_name, patient.birth_date) for patient in person.described)
     return None if any(map(is_distinct, names)) else Unsought.PLACEHOLDER
 
 
 def _with_names(query: Query, people: Sequence[Person]) -> Query:
     """The query, limited to patients who share a word of these people's names."""
-    names = (re.findall(r"\w+", e.patient_name) for person in people for e in person.described)
+    names = (
+        re.findall(r"\w+", patient.patient_name)
+        for person in people
+        for patient in person.described
+    )
     values = tuple(dict.fromkeys(value for words in names if words for value in name_key(words)))
     if len(values) > MAX_VALUES_PER_KEY:
         return query
@@ -286,11 +299,11 @@ def _keys(patient: StudyPatient) -> list[tuple[int, str]]:
 
 
 def _keys_of(person: Person) -> Iterator[tuple[int, str]]:
-    for each in (*person.described, *person.linked):
+    for patient in (*person.described, *person.linked):
         yield from (
-            _keys(each)
-            if isinstance(each, StudyPatient)
-            else [(attributes.PATIENT_ID, each.number)]
+            _keys(patient)
+            if isinstance(patient, StudyPatient)
+            else [(attributes.PATIENT_ID, patient.number)]
         )
 
 

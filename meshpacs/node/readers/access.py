@@ -55,7 +55,8 @@ class ReadAccess(Component):
         """A search filter that omits the `withheld` studies and those a clinic may not read."""
         if (limits := self.lists.limits(reader)) is None:
             return withheld
-        rows, may_read = partial(self.grants.rows, reader), partial(self.may_read, reader)
+        rows = partial(self.grants.rows, reader)
+        may_read = partial(self.may_read, reader)
         own_part = partial(self.own_part, reader)
         return ReaderFilter(withheld, self.node, limits.open_origins, rows, may_read, own_part)
 
@@ -90,14 +91,14 @@ class ReadAccess(Component):
         is_blocked = owners.intersection(limits.blocked_by) if owners else limits.blocked_by
         if is_blocked:
             return False
-        senders = {each.sender for each in self.grants.of_questions(reader, study_uid)}
+        senders = {grant.sender for grant in self.grants.of_questions(reader, study_uid)}
         if senders and owners and self.limiting_owners(reader, study_uid) <= senders:
             return True
-        if not all(self.grants.cover(reader, each) for each in patients):
+        if not all(self.grants.cover(reader, patient) for patient in patients):
             return False
         # The name in a study's row may be from the reader's own file.
         others = self._other_patients(reader, study_uid) if reader in owners else ()
-        return all(self.grants.cover(reader, patients[0].described_by(each)) for each in others)
+        return all(self.grants.cover(reader, patients[0].described_by(other)) for other in others)
 
     def limiting_owners(self, reader: NodeId, study_uid: str) -> set[NodeId]:
         """The owners of a study that do not let a clinic browse. For worker threads."""
@@ -142,10 +143,14 @@ class ReadAccess(Component):
         """
 
         def patients_of(entries: Iterable[InstanceEntry]) -> list[Record] | None:
-            return self._context.archive.patients_of(study_uid, {e.sop_uid for e in entries})
+            return self._context.archive.patients_of(
+                study_uid, {entry.sop_uid for entry in entries}
+            )
 
-        parts, own = self._ownership.parts(study_uid), self.own_part(reader, study_uid)
-        known, found = patients_of(own) or [], list[Record]()
+        parts = self._ownership.parts(study_uid)
+        own = self.own_part(reader, study_uid)
+        known = patients_of(own) or []
+        found = list[Record]()
         for owner in self.limiting_owners(reader, study_uid):
             others = {*parts.get(owner, ())}.difference(own)
             has_images = _has_examination(others)
@@ -153,8 +158,11 @@ class ReadAccess(Component):
                 found.append({})
                 continue
             for patient in patients:
-                reasons = (compare_records(patient, each, Ids.LINKED) for each in known)
-                if not any(e.is_identified if has_images else e.is_consistent for e in reasons):
+                reasons = (compare_records(patient, record, Ids.LINKED) for record in known)
+                if not any(
+                    reason.is_identified if has_images else reason.is_consistent
+                    for reason in reasons
+                ):
                     found.append(patient)
         return found
 
@@ -165,7 +173,8 @@ class ReadAccess(Component):
         """
         if not (limiting := self.limiting_owners(self.node, study_uid)):
             return set()
-        parts, wanted = self._ownership.parts(study_uid), set(lacking)
+        parts = self._ownership.parts(study_uid)
+        wanted = set(lacking)
         owners = {owner for owner, entries in parts.items() if not wanted.isdisjoint(entries)}
         return owners if self.node in parts and owners <= limiting else set()
 
@@ -175,7 +184,7 @@ class ReadAccess(Component):
             return ()
         own = _contents(self._ownership.parts(study_uid).get(reader, ()))
         here = self._context.archive.study_entries(study_uid)
-        return tuple(each for each in here if (each.sop_uid, each.root) in own)
+        return tuple(entry for entry in here if (entry.sop_uid, entry.root) in own)
 
     def has_only_attached(self, study_uid: str) -> bool:
         """Whether this clinic owns only attachments to another's images. For worker threads."""
@@ -254,9 +263,9 @@ class ReadAccess(Component):
 
 def _has_examination(entries: Iterable[InstanceEntry]) -> bool:
     """Whether any of these instances is more than an attachment."""
-    return any(each.modality not in ATTACHED_MODALITIES for each in entries)
+    return any(entry.modality not in ATTACHED_MODALITIES for entry in entries)
 
 
 def _contents(entries: Iterable[InstanceEntry]) -> set[tuple[str, Digest]]:
     """The instances by UID and content, as anybody can store a file with a known UID."""
-    return {(each.sop_uid, each.root) for each in entries}
+    return {(entry.sop_uid, entry.root) for entry in entries}

@@ -118,14 +118,14 @@ class MemberActivity(Component):
         now_s = self._context.clock.wall_s()
         for member, uid, prefetch in retrieved:
             if self._ownership.known_owners(uid) != {member}:
-                for each in self._context.archive.indexed_patients([uid]):
-                    patient = digest(each.birth_day, f"{each.patient_id or uid} {each.name}")
+                for row in self._context.archive.indexed_patients([uid]):
+                    patient = digest(row.birth_day, f"{row.patient_id or uid} {row.name}")
                     yield member, patient, prefetch, now_s
 
     # ------------------------------------------------------------ health
 
     async def problems(self) -> list[Problem]:
-        of_grants = [each async for each in self._unusual_grants()]
+        of_grants = [problem async for problem in self._unusual_grants()]
         return [*await self._bulk_retrievals(), *of_grants, *self._new_members()]
 
     async def _bulk_retrievals(self) -> list[Problem]:
@@ -134,7 +134,8 @@ class MemberActivity(Component):
         Prefetches arrive all at once, when a day's worklist is due, so they count only toward the
         daily limit.
         """
-        config, found = self._context.config.config, []
+        config = self._context.config.config
+        found = []
         by_member = defaultdict[NodeId, list[tuple[int, bool]]](list)
         select = (
             "SELECT reader, max(at_s), min(prefetch) FROM retrievals WHERE at_s > ?"
@@ -145,12 +146,15 @@ class MemberActivity(Component):
             by_member[row[0]].append(row[1:])
         for member, times in by_member.items():
             count, at_s = _peak([at_s for at_s, prefetch in times if not prefetch], HOUR_S)
-            key, most = "readers.patients_per_hour", config.readers_patients_per_hour
+            key = "readers.patients_per_hour"
+            most = config.readers_patients_per_hour
             if count <= most:
                 count, at_s = _peak([at_s for at_s, _ in times], DAY_S)
-                key, most = "readers.names_per_day", config.readers_names_per_day
+                key = "readers.names_per_day"
+                most = config.readers_names_per_day
             if count > most:
-                clinic, day = self._context.name_of(member), day_of(at_s * SECOND)
+                clinic = self._context.name_of(member)
+                day = day_of(at_s * SECOND)
                 problem = Problem(
                     Health.DEGRADED,
                     "Bulk retrieval: {clinic} has fetched the studies of {n} patients on {day}.",
@@ -175,7 +179,7 @@ class MemberActivity(Component):
             grants = self._access.grants
             opened = [s for s, g in grants.of_last_day(member) if g.reason == Reason.EMERGENCY]
             here = await context.executor.read(partial(grants.candidates, opened)) if opened else ()
-            uids = {each.study_uid for each in here if any(s.covers(each) for s in opened)}
+            uids = {patient.study_uid for patient in here if any(s.covers(patient) for s in opened)}
             if uids and uids - await self._access.unreadable(member, uids):
                 yield Problem(
                     Health.DEGRADED,
@@ -185,8 +189,10 @@ class MemberActivity(Component):
 
     def _new_members(self) -> Iterator[Problem]:
         """Report clinics that have joined after this one, unless this one has invited them."""
-        context, roster = self._context, self._context.roster
-        founder, own = context.stored_identity.founder, roster.admission(context.node)
+        context = self._context
+        roster = self._context.roster
+        founder = context.stored_identity.founder
+        own = roster.admission(context.node)
         since_s = max(context.clock.wall_s() - NEW_MEMBER_S, own.body.at_s if own else 0)
         for member in context.other_archives():
             admission = roster.admission(member)

@@ -145,7 +145,7 @@ class _OfReader(Mutable):
         self.unresolved.append(subject)
 
     def grants(self) -> Iterator[tuple[Subject, Grant]]:
-        return (each for grants in self.by_day.values() for each in grants.items())
+        return (item for grants in self.by_day.values() for item in grants.items())
 
 
 class Grants(Component):
@@ -173,7 +173,8 @@ class Grants(Component):
 
     async def load(self) -> None:
         """Forget the expired grants, and add those of the file to those in memory."""
-        oldest_s, yesterday_s = self._now_s() - GRANT_S, self._now_s() - DAY_S
+        oldest_s = self._now_s() - GRANT_S
+        yesterday_s = self._now_s() - DAY_S
 
         def read(con: sqlite3.Connection) -> dict[NodeId, _OfReader]:
             con.execute(COUNT_OLD_GRANTS)
@@ -187,9 +188,9 @@ class Grants(Component):
                 found[reader].counts.append((Grant(*grant), count))
             for reader, known in self._readers.items():
                 found[reader].counts = [(g, n) for g, n in known.counts if g.since_s >= yesterday_s]
-                for subject, each in known.grants():
-                    if each.since_s >= oldest_s:
-                        found[reader].put(subject, each)
+                for subject, grant in known.grants():
+                    if grant.since_s >= oldest_s:
+                        found[reader].put(subject, grant)
             return dict(found)
 
         if self.store.exists:
@@ -219,8 +220,10 @@ class Grants(Component):
         begun, ended = self._context.archive.transactions
         if begun != self._transaction and (others := self._readers.keys() - {self._context.node}):
             changed = await self._context.executor.read(self.candidates, (), self._transaction)
-            days = {each.birth_day for each in changed} - {0}
-            found = ((r, each) for r in others for day in days for each in self._of_day(r, day))
+            days = {patient.birth_day for patient in changed} - {0}
+            found = (
+                (r, subject) for r in others for day in days for subject in self._of_day(r, day)
+            )
             self._unchecked = [*dict.fromkeys((*self._unchecked, *found))]
         self._transaction = ended
         while keys := self._unchecked[:CHECKED_AT_ONCE]:
@@ -237,14 +240,16 @@ class Grants(Component):
         where = "WHERE reader = ? AND birth_day = ? AND subject = ?"
 
         def find_covering() -> set[Subject]:
-            return {each for _, each in keys if any(map(each.covers, self.candidates([each])))}
+            return {
+                subject
+                for _, subject in keys
+                if any(map(subject.covers, self.candidates([subject])))
+            }
 
         def write(con: sqlite3.Connection) -> None:
             for reader, subject in keys:
-                key, grant = (
-                    (reader, *subject),
-                    self._of_day(reader, subject.birth_day).get(subject),
-                )
+                key = (reader, *subject)
+                grant = self._of_day(reader, subject.birth_day).get(subject)
                 stored = con.execute(f"SELECT reason, since_s FROM grants {where}", key).fetchone()  # noqa: S608
                 if grant is None or subject not in covering:
                     con.execute(f"DELETE FROM grants {where}", key)  # noqa: S608
@@ -262,22 +267,22 @@ class Grants(Component):
 
         A grant is renewed only in the second half of its lifetime, so asking again costs nothing.
         """
-        if not (new := [each for each in {*subjects} if not self.has(reader, each, 0.5)]):
+        if not (new := [subject for subject in {*subjects} if not self.has(reader, subject, 0.5)]):
             return ()
         async with self._changing:
-            if not (new := [each for each in new if not self.has(reader, each, 0.5)]):
+            if not (new := [subject for subject in new if not self.has(reader, subject, 0.5)]):
                 return ()
-            known, grant = (
-                self._readers.setdefault(reader, _OfReader()),
-                Grant(reason, self._now_s()),
-            )
+            known = self._readers.setdefault(reader, _OfReader())
+            grant = Grant(reason, self._now_s())
             used = sum(
-                n for each, n in known.counts if each.reason == reason and self._is_recent(each)
+                n for grant, n in known.counts if grant.reason == reason and self._is_recent(grant)
             )
             if used + len(new) > most:
                 return None
             rows = [
-                (reader, *each, *grant) for each in new if not self._needs_study((reader, each))
+                (reader, *subject, *grant)
+                for subject in new
+                if not self._needs_study((reader, subject))
             ]
 
             def write(con: sqlite3.Connection) -> None:
@@ -287,9 +292,9 @@ class Grants(Component):
             with logged("grants_not_stored"):  # a full disk must not keep priors from a doctor
                 await self.store.do(write)
             known.counts.append((grant, len(new)))
-            for each in new:
-                known.put(each, grant)
-            self._unchecked += filter(self._needs_study, ((reader, each) for each in new))
+            for subject in new:
+                known.put(subject, grant)
+            self._unchecked += filter(self._needs_study, ((reader, subject) for subject in new))
             return new
 
     def set_question(
@@ -298,7 +303,7 @@ class Grants(Component):
         """Begin, change or end the grant of a question."""
         studies = self._asked.setdefault(reader, {})
         for uid in uids:  # replaced and never changed, as threads read them
-            others = {key: each for key, each in studies.get(uid, {}).items() if key != question}
+            others = {key: grant for key, grant in studies.get(uid, {}).items() if key != question}
             studies[uid] = others | ({question: grant} if grant else {})
         if grant is None:
             self._context.revision.advance()
@@ -325,13 +330,13 @@ class Grants(Component):
     def of_questions(self, reader: NodeId, study_uid: str) -> list[QuestionGrant]:
         """The present grants that questions give a clinic for a study."""
         grants = self._asked.get(reader, {}).get(study_uid, {}).values()
-        return [each for each in grants if each.grant.age(self._now_s()) < 1]
+        return [question for question in grants if question.grant.age(self._now_s()) < 1]
 
     def cover(self, reader: NodeId, patient: IndexedPatient) -> bool:
         """Whether a clinic has a grant for this patient, or for the study."""
         named = self._of_day(reader, patient.birth_day) if patient.birth_day else {}
         subjects = Subject(0, patient.study_uid), *named
-        return any(self.has(reader, each) and each.covers(patient) for each in subjects)
+        return any(self.has(reader, subject) and subject.covers(patient) for subject in subjects)
 
     # ------------------------------------------------------------ for worker threads
 
@@ -339,8 +344,8 @@ class Grants(Component):
         self, subjects: Collection[Subject], changed_after: int | None = None
     ) -> list[IndexedPatient]:
         """The patients in the archive whom grants may cover, and those of changed studies."""
-        uids = [each.text for each in subjects if not each.birth_day]
-        days = {each.birth_day for each in subjects} - {0}
+        uids = [subject.text for subject in subjects if not subject.birth_day]
+        days = {subject.birth_day for subject in subjects} - {0}
         return self._context.archive.indexed_patients(uids, days, changed_after)
 
     def rows(self, reader: NodeId) -> Collection[int]:
@@ -348,17 +353,18 @@ class Grants(Component):
         asked = [uid for uid in [*self._asked.get(reader, ())] if self.of_questions(reader, uid)]
         if not asked:
             return self._resolved_rows(reader)
-        rows = (each.row for each in self._context.archive.indexed_patients(asked))
+        rows = (patient.row for patient in self._context.archive.indexed_patients(asked))
         return {*rows, *self._resolved_rows(reader)}
 
     def _resolved_rows(self, reader: NodeId) -> Collection[int]:
         if (known := self._readers.get(reader)) is None:
             return ()
         with known.resolving:
-            (begun, ended), new = self._context.archive.transactions, known.unresolved[:]
+            (begun, ended) = self._context.archive.transactions
+            new = known.unresolved[:]
             if new or known.transaction != begun:
                 found = self.candidates(new, known.transaction)
-                known.rows |= {each.row for each in found if self.cover(reader, each)}
+                known.rows |= {patient.row for patient in found if self.cover(reader, patient)}
                 known.transaction = ended
                 del known.unresolved[: len(new)]
             return known.rows

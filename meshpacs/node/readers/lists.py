@@ -36,7 +36,8 @@ class ReaderLists(Component):
 
     def limits(self, reader: NodeId) -> Limits | None:
         """The limits of a clinic; None if it may browse all studies. For any thread."""
-        roster, config = self._context.roster, self._context.config.config
+        roster = self._context.roster
+        config = self._context.config.config
         if not (roster.reader_lists or config.limits_readers):
             return None
         state = roster.members(), roster.reader_lists, config, self._note_count()
@@ -50,7 +51,9 @@ class ReaderLists(Component):
     def _compute(self, reader: NodeId) -> Limits | None:
         context = self._context
         lists = {**context.roster.reader_lists, context.node: context.own_reader_lists()}
-        opened, named_only, blocked_by = {reader}, set(), set()
+        opened = {reader}
+        named_only = set()
+        blocked_by = set()
         for origin in {context.node, *context.chosen_names()} - {reader}:
             owner = self._ownership.owner_of(origin)
             browsers, blocked = lists.get(owner, ((), ()))

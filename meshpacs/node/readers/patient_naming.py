@@ -92,7 +92,7 @@ class PatientNaming(Component):
         if not named and query.named is None and _adds_names.get():
             named, is_named = await self._implied(query, names_patient=names_patient)
         named = tuple(dict.fromkeys(named))[:MAX_NAMED_PATIENTS]
-        is_named = is_named and not all(is_abbreviated(each.name) for each in named)
+        is_named = is_named and not all(is_abbreviated(patient.name) for patient in named)
         asked = replace(query, named=named or None)
         placeholder = None if is_named else placeholder_in(query)
         return asked, ReaderLimits(limits.named_only, limits.blocked_by, is_named, placeholder)
@@ -106,9 +106,15 @@ class PatientNaming(Component):
         """
         if not patients or not self.is_needed:
             return ()
-        inside = () if is_asked else await self.kept_inside([each.patient_id for each in patients])
+        inside = (
+            () if is_asked else await self.kept_inside([patient.patient_id for patient in patients])
+        )
         guests = await self._context.executor.read(self._only_attached_to, patients)
-        names = (_named(e) for e in patients if e.patient_id not in inside and e not in guests)
+        names = (
+            _named(patient)
+            for patient in patients
+            if patient.patient_id not in inside and patient not in guests
+        )
         named = tuple(dict.fromkeys(filter(is_distinct, names)))[:MAX_NAMED_PATIENTS]
         if await self._access.name(self._context.node, named, AUTOMATIC_SHARE):
             return named
@@ -122,7 +128,7 @@ class PatientNaming(Component):
         """The owners that may be hiding priors of the one person whom `patients` describe."""
         if (limits := self._access.lists.limits(self._context.node)) is None:
             return ()
-        is_named = not all(is_abbreviated(each.name) for each in await self.name(patients))
+        is_named = not all(is_abbreviated(patient.name) for patient in await self.name(patients))
         return ReaderLimits(limits.named_only, limits.blocked_by, is_named).missing
 
     def note_rows(self, rows: Iterable[Row]) -> None:
@@ -145,11 +151,11 @@ class PatientNaming(Component):
         if not (names_patient and (numbers := exact_values(query, PATIENT_ID))):
             return (), False
         own, _ = await self._patients_here(PATIENT_ID, numbers)
-        own += (each for each in self.scheduled if each.number in numbers)
+        own += (patient for patient in self.scheduled if patient.number in numbers)
         issuers = exact_values(query, ISSUER_OF_PATIENT_ID)
-        own = [each for each in own if not issuers or each.issuer in issuers]
+        own = [patient for patient in own if not issuers or patient.issuer in issuers]
         named = await self.name(own)
-        return named, {each.number for each in own if _named(each) in named} == {*numbers}
+        return named, {patient.number for patient in own if _named(patient) in named} == {*numbers}
 
     def _only_attached_to(self, patients: Collection[StudyPatient]) -> set[StudyPatient]:
         """The patients without a grant or appointment of whom this clinic owns only attachments.
@@ -157,13 +163,16 @@ class PatientNaming(Component):
         A clinic that opens its own letter must not thereby renew a grant that has ended. For worker
         threads.
         """
-        access, scheduled, found = self._access, {*map(_named, self.scheduled)}, set()
+        access = self._access
+        scheduled = {*map(_named, self.scheduled)}
+        found = set()
         for patient in patients:
-            day, named = birth_day(patient.birth_date), _named(patient)
+            day = birth_day(patient.birth_date)
+            named = _named(patient)
             if day is None or not patient.number or named in scheduled or self._is_granted(named):
                 continue
             rows = self._context.archive.indexed_patients((), [day])
-            uids = (each.study_uid for each in rows if each.patient_id == patient.number)
+            uids = (row.study_uid for row in rows if row.patient_id == patient.number)
             own = [uid for uid in uids if access.node in self._ownership.known_owners(uid)]
             if own and all(map(access.has_only_attached, own)):
                 found.add(patient)
@@ -178,7 +187,8 @@ class PatientNaming(Component):
     ) -> tuple[list[StudyPatient], list[StudyPatient]]:
         """The patients of the readable studies with these values: this clinic's, and others."""
         query = Query(Level.STUDY, ((tag, values),), tuple(sorted(PERSON_TAGS)))
-        own, others = list[StudyPatient](), list[StudyPatient]()
+        own = list[StudyPatient]()
+        others = list[StudyPatient]()
 
         def read() -> None:
             for row in self._context.archive.search(query, self.unreadable()).rows:
@@ -194,12 +204,15 @@ class PatientNaming(Component):
 
         Another owner may have misfiled one of its patients in that study.
         """
-        archive, owners = self._context.archive, self._ownership.known_owners(study_uid)
+        archive = self._context.archive
+        owners = self._ownership.known_owners(study_uid)
         if self._context.node not in owners:
             return False
         if len(owners) == 1:
             return True
-        groups = archive.patients_of_instances(e.sop_uid for e in archive.own_entries(study_uid))
+        groups = archive.patients_of_instances(
+            entry.sop_uid for entry in archive.own_entries(study_uid)
+        )
         return any(_named(patient_in(record)) == _named(patient) for record, _ in groups)
 
 

@@ -102,7 +102,7 @@ class Rejections:
         self._file = JsonFile(
             context.home.rejections_file, _Document, "send the rejection notes again"
         )
-        self._known = {each.note_uid: each for each in self._file.now.rejections}
+        self._known = {rejection.note_uid: rejection for rejection in self._file.now.rejections}
         self._deciding = trio.Lock()
         self._may_reject: Callable[[str], bool] = lambda _title: False
         self._retry_s = 0.0
@@ -112,25 +112,27 @@ class Rejections:
 
     def allow(self, may_reject: Callable[[str], bool]) -> None:
         """Say which AE titles may reject the instances of others."""
-        self._may_reject, self._retry_s = may_reject, 0.0
+        self._may_reject = may_reject
+        self._retry_s = 0.0
 
     async def _wait_applied(self, study_uid: str) -> None:
         if self._changes.are_pending:
             new = await self._context.executor.read(self._context.archive.new_key_objects)
             notes: list[KeyObject | _Rejection] = [*new, *self._known.values()]
-            if any(each.study_uid == study_uid for each in notes):
+            if any(note.study_uid == study_uid for note in notes):
                 await self.worker.catch_up()
 
     async def _apply_due(self, changed: Changed) -> None:
         """Take new notes, and apply all whose studies have changed."""
         due = set(changed)
-        archive, executor = self._context.archive, self._context.executor
+        archive = self._context.archive
+        executor = self._context.executor
         async with self._deciding:
-            for each in await executor.read(archive.new_key_objects):
-                if each.sop_uid not in self._known and (note := await self._read(each)):
-                    await self._add(each, note)
-                    due.add(each.study_uid)
-                await executor.write(archive.forget_key_object, each.sop_uid)
+            for entry in await executor.read(archive.new_key_objects):
+                if entry.sop_uid not in self._known and (note := await self._read(entry)):
+                    await self._add(entry, note)
+                    due.add(entry.study_uid)
+                await executor.write(archive.forget_key_object, entry.sop_uid)
             if retry := trio.current_time() >= self._retry_s:
                 self._retry_s = trio.current_time() + RETRY_S
             for known in list(self._known.values()):
@@ -156,7 +158,8 @@ class Rejections:
             return None
 
     async def _add(self, found: KeyObject, note: RejectionNote) -> None:
-        now_us, instances = self._context.clock.wall(), frozenset(note.instances)
+        now_us = self._context.clock.wall()
+        instances = frozenset(note.instances)
         new = _Rejection(
             found.sop_uid, found.study_uid, note.reason, found.came_from, now_us, instances
         )
@@ -167,8 +170,10 @@ class Rejections:
         """Hide the instances to which a note applies, and store why it waits for the others."""
         if self._is_withdrawn(rejection):
             return rejection
-        node, study = self._context.node, rejection.study_uid
-        executor, archive = self._context.executor, self._context.archive
+        node = self._context.node
+        study = rejection.study_uid
+        executor = self._context.executor
+        archive = self._context.archive
         parts, senders = await executor.read(
             lambda: (self._ownership.parts(study), archive.senders(study))
         )
@@ -185,7 +190,9 @@ class Rejections:
             except MeshError as fault:
                 why = fault.what
         rest = rejection.instances - rejection.hidden
-        others = [o for o, part in parts.items() if o != node and rest & {e.sop_uid for e in part}]
+        others = [
+            o for o, part in parts.items() if o != node and rest & {entry.sop_uid for entry in part}
+        ]
         if why or not rest or rejection.dismissed:
             pass
         elif rest & owned:
@@ -202,7 +209,8 @@ class Rejections:
         signed = await self._erasures.erase(
             rejection.study_uid, rejection.reason, instances, rejected=True
         )
-        hidden, erasures = rejection.hidden.union(instances), rejection.erasures | signed
+        hidden = rejection.hidden.union(instances)
+        erasures = rejection.erasures | signed
         user = None if rejection.accepted else ActingUser(rejection.sender)
         self._note(rejection, f"hides {counted(len(instances), 'instance', 'instances')}", user)
         log.info("instances_rejected", study=rejection.study_uid, instances=len(instances))
@@ -228,7 +236,7 @@ class Rejections:
         """Take over the notes in an old home's file, with the decisions about them."""
         old = await trio.to_thread.run_sync(JsonFile(file, _Document).read)
         async with self._deciding:
-            known = {each.note_uid: each for each in old.rejections} | self._known
+            known = {rejection.note_uid: rejection for rejection in old.rejections} | self._known
             if known != self._known:
                 await trio.to_thread.run_sync(self._file.write, _Document(tuple(known.values())))
                 self._known = known
@@ -245,7 +253,9 @@ class Rejections:
 
     def problems(self) -> tuple[Problem, ...]:
         """The problems for `meshpacs health`."""
-        waiting = sum(1 for each in self._known.values() if each.why and self._waits(each))
+        waiting = sum(
+            1 for rejection in self._known.values() if rejection.why and self._waits(rejection)
+        )
         if not waiting:
             return ()
         notes = counted(waiting, "rejection note waits", "rejection notes wait")
@@ -311,7 +321,8 @@ class Rejections:
     def _view(self, rejection: _Rejection, hidden: int = 0) -> RejectionView:
         state = RejectionState.WITHDRAWN
         if not self._is_withdrawn(rejection):
-            hidden, state = len(rejection.hidden), RejectionState.WAITING
+            hidden = len(rejection.hidden)
+            state = RejectionState.WAITING
             if rejection.dismissed:
                 state = RejectionState.DISMISSED
             elif rejection.hidden == rejection.instances and not rejection.why:

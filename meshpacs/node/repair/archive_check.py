@@ -14,9 +14,11 @@ from meshpacs.node.repair.scrubbing import PAUSE
 BUSY_S = 10.0
 """Maximum seconds that a step that fills an index waits for the archive to be idle."""
 
-TERMS_S, PENDING_STUDIES = 30.0, 100
-"""Seconds between checks for studies whose names are not indexed yet, and the number of such
-studies that is worth a commit. Until they are indexed, each search by name reads them."""
+TERMS_S = 30.0
+"""Seconds between checks for studies whose names are not indexed yet."""
+
+PENDING_STUDIES = 100
+"""So many studies with unindexed names are worth a commit: each search by name reads them."""
 
 UPGRADE_S = 24 * 3600.0
 """Seconds until the upgrade of the index tries again the files that it could not read."""
@@ -81,7 +83,8 @@ async def _fill_index(context: NodeContext) -> None:
 
 async def _index_terms(context: NodeContext) -> None:
     """Overwrite removed names, and index those of new studies while the archive is idle."""
-    executor, archive = context.executor, context.archive
+    executor = context.executor
+    archive = context.archive
     await executor.write(archive.scrub_index)
     while await executor.read(archive.has_pending_terms, PENDING_STUDIES):
         await context.wait_for_others(BUSY_S)
@@ -91,7 +94,8 @@ async def _index_terms(context: NodeContext) -> None:
 
 async def _reindex_additions(context: NodeContext) -> None:
     """Index studies anew whose marks came late: from a member, or while S3 was down."""
-    executor, archive = context.executor, context.archive
+    executor = context.executor
+    archive = context.archive
     for uid in await executor.read(archive.late_marked_studies):
         if await executor.write(archive.reindex_additions, uid):
             context.revision.advance()

@@ -48,11 +48,15 @@ class ImageRepair:
     ) -> None:
         """`backups` is called in a worker thread."""
         self._backups = backups
-        self._context, self._fetcher = context, fetcher
-        self._archive, self._executor = context.archive, context.executor
+        self._context = context
+        self._fetcher = fetcher
+        self._archive = context.archive
+        self._executor = context.executor
         self._tried: object = None
         """The unreadable images and the number of losses after the last attempt."""
-        self._pause_s, self._due_s, self._turn = LOOK_S, 0.0, 0
+        self._pause_s = LOOK_S
+        self._due_s = 0.0
+        self._turn = 0
         self._lock = trio.Lock()
         self.worker = Worker("image_repair", self._repair_if_due, LOOK_S, delay_s=LOOK_S)
 
@@ -127,7 +131,8 @@ class ImageRepair:
         except MeshError as fault:
             if is_store_down(fault) or isinstance(fault, DiskFull):
                 raise
-            log.warning("image_not_replaced", cause=fault.what)  # only its own place may fail
+            # The fault may concern only this image, so the others are still tried.
+            log.warning("image_not_replaced", cause=fault.what)
             return False
         if is_stored:
             log.info("image_replaced")
@@ -155,14 +160,17 @@ class ImageRepair:
 
     def problems(self) -> Iterator[Problem]:
         """Name the studies with unreadable images, for each cause. For worker threads."""
-        archive, causes = self._archive, dict[tuple[str, str], list[str]]()
-        faults, unindexed = archive.unreadable.all(), archive.unreadable.unindexed()
+        archive = self._archive
+        causes = dict[tuple[str, str], list[str]]()
+        faults = archive.unreadable.all()
+        unindexed = archive.unreadable.unindexed()
         for content, fault in faults.items():
             if (image := archive.image_of(content)) or content in unindexed:
                 uid = image.study_uid if image else phrase("unknown")
                 causes.setdefault((fault.what, fault.mend), []).append(uid)
         for (cause, remedy), uids in causes.items():
-            studies, images = sorted({*uids}), counted(len(uids), "image", "images")
+            studies = sorted({*uids})
+            images = counted(len(uids), "image", "images")
             if len(faults) >= MAX_UNREADABLE_IMAGES:
                 images = phrase("at least {images}", images=images)
             more = phrase(" and {n} more", n=len(studies) - SHOWN) if studies[SHOWN:] else ""

@@ -50,7 +50,8 @@ async def _recover(
     asked: set[NodeId],
 ) -> object:
     """Ask the members that are not in `asked` yet, and add those that answer."""
-    archive, executor = context.archive, context.executor
+    archive = context.archive
+    executor = context.executor
     if not await executor.read(archive.lacks_manifests):
         return None
     studies = await executor.read(archive.study_uids)
@@ -59,7 +60,8 @@ async def _recover(
         for node, member in context.roster.members().items()
         if member.answers and node != context.node
     ]
-    nodes, ask = {*members} - asked, partial(_ask, services, studies)
+    nodes = {*members} - asked
+    ask = partial(_ask, services, studies)
     found = await ask_members(
         context.connections, nodes, ask, inf, "manifests_not_received", is_large=True
     )

@@ -88,7 +88,8 @@ class OwnStudies(Component):
 
     async def lacking(self) -> OwnStudiesView:
         """This clinic's studies of which only other members still have some images."""
-        archive, read = self._context.archive, self._context.executor.read
+        archive = self._context.archive
+        read = self._context.executor.read
         while not archive.is_checked:  # until then the index may list images of a lost disk
             await read(archive.check_folder)
             await trio.sleep(CHECKED_S)
@@ -124,7 +125,8 @@ class OwnStudies(Component):
                         if lists_fewer and await read(self._ownership.owns, study):
                             unlisted.add((study, link.peer))
 
-        connections, members = self._context.connections, self._context.other_archives()
+        connections = self._context.connections
+        members = self._context.other_archives()
         asked = await ask_members(connections, members, ask, inf, "own_studies_not_compared")
         unheard.update(n for n, why in asked.items() if why and why is not NoAnswer.UNSUPPORTED)
         await self._note_unlisted({holder for _, holder in unlisted}, unheard)
@@ -150,7 +152,8 @@ class OwnStudies(Component):
         deleted the images. The exceptions are a study of which the disk has `lost` images, and one
         that is partly here.
         """
-        store, archive = self._services.manifest_store, self._context.archive
+        store = self._services.manifest_store
+        archive = self._context.archive
         node = self._context.node
         is_wanted = study in lost or self._ownership.is_incomplete(study)
         stored = None if is_wanted else archive.manifests(study).get(node)

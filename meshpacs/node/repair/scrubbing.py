@@ -90,7 +90,8 @@ class Scrubbing:
         return min(PAUSE * took_s, LOOK_S)
 
     def _is_damaged(self, root: Digest, transfer_syntax: str) -> bool:
-        archive, content = self._context.archive, (root, transfer_syntax)
+        archive = self._context.archive
+        content = (root, transfer_syntax)
         try:
             archive.verify(*content)
         except Damaged as fault:

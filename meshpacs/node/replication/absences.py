@@ -69,7 +69,8 @@ class Absences(Component):
     def is_stop_believed(self, node: NodeId) -> bool:
         """Whether a member has stopped cleanly, and is not expected back yet."""
         context = self._context
-        stated, member = statement_of(context, node), context.roster.members().get(node)
+        stated = statement_of(context, node)
+        member = context.roster.members().get(node)
         if stated is None or member is None or self.is_clock_wrong():
             return False
         return is_stop_believed(stated, self._attendance(member), context.clock.wall_s())
@@ -81,14 +82,19 @@ class Absences(Component):
 
         Their answers then arrive while the search runs.
         """
-        context, checker = self._context, self._statements.checker
+        context = self._context
+        checker = self._statements.checker
         members = context.roster.members()
         is_ready = checker.is_running and self._asking_ahead is None
         if not is_ready or len(members) > MAX_MONITORED_MEMBERS:
             return
         linked = [node for node in members if context.connections.control(node)]
         known = {n: statement_of(context, n) for n in members if n not in (context.node, *linked)}
-        stopped = {node: each for node, each in known.items() if each and each.stopped}
+        stopped = {
+            node: attendance
+            for node, attendance in known.items()
+            if attendance and attendance.stopped
+        }
         if linked and 0 < len(stopped) <= MAX_CONFIRMATIONS:
             self._asking_ahead = trio.Event()
             checker.start_soon(self._ask_ahead, stopped, linked, self._asking_ahead)
@@ -104,21 +110,25 @@ class Absences(Component):
 
     async def explain(self, query: Query, report: CompletenessReport) -> CompletenessReport:
         """Add to each unreachable member of a query's report what its absence hides."""
-        off = [each.node for each in report.members if each.status is Status.UNREACHABLE]
+        off = [member.node for member in report.members if member.status is Status.UNREACHABLE]
         if off and not report.cancelled:
             known = {node: statement_of(self._context, node) for node in off[:MAX_CONFIRMATIONS]}
-            stated = {node: each for node, each in known.items() if each is not None}
+            stated = {node: record for node, record in known.items() if record is not None}
             if self._asking_ahead is not None:
                 await self._asking_ahead.wait()
             given = await self._confirmations(stated, report.members)
-            roster, now_s = self._context.roster.members(), self._context.clock.wall_s()
+            roster = self._context.roster.members()
+            now_s = self._context.clock.wall_s()
             attendance = {node: self._attendance(roster[node]) for node in stated if node in roster}
             found = {
-                node: coverage_of(node, stated, report.members, given, each, now_s)
-                for node, each in attendance.items()
+                node: coverage_of(node, stated, report.members, given, record, now_s)
+                for node, record in attendance.items()
             }
             if self.is_clock_wrong():
-                found = {n: replace(e, since_s=max(1, stated[n].made_s)) for n, e in found.items()}
+                found = {
+                    n: replace(absence, since_s=max(1, stated[n].made_s))
+                    for n, absence in found.items()
+                }
             for node, coverage in found.items():
                 if coverage.is_covered and self.lacks_confined and await self.lacks_confined(node):
                     found[node] = coverage.with_uncopied_study()
@@ -127,11 +137,13 @@ class Absences(Component):
                 if (absence := absences[node]) and absence.covered:
                     absences[node] = self._without_issuer(node)
             members = (
-                replace(each, absence=absences[each.node]) if each.node in absences else each
-                for each in report.members
+                replace(member, absence=absences[member.node])
+                if member.node in absences
+                else member
+                for member in report.members
             )
             report = replace(report, members=tuple(members))
-        has_gap = any(each.is_missing for each in report.asked)
+        has_gap = any(member.is_missing for member in report.asked)
         self.searches["gap" if has_gap else "covered" if off else "complete"] += 1
         return report
 
@@ -154,7 +166,8 @@ class Absences(Component):
     async def _confirmations(
         self, stated: Mapping[NodeId, HolderSets], answers: Sequence[MemberAnswer]
     ) -> dict[tuple[NodeId, NodeId], Confirmation]:
-        context, revision = self._context, self._context.revision.now()
+        context = self._context
+        revision = self._context.revision.now()
         absent: dict[NodeId, list[tuple[NodeId, int]]] = {}
         for node, sets in sorted(stated.items()):
             if known := context.roster.record(node):
@@ -166,15 +179,15 @@ class Absences(Component):
             for link in [context.connections.control(node)]
         }
         given = {n: self._given.get(key) or self._silent.get(key) for n, key in asked.items()}
-        if due := {node: asked[node][1] for node, each in given.items() if each is None}:
-            for node, each in (await self._requests.ask(due)).items():
-                given[node] = each
+        if due := {node: asked[node][1] for node, answer in given.items() if answer is None}:
+            for node, answer in (await self._requests.ask(due)).items():
+                given[node] = answer
                 if node != context.node:  # its own results are always at hand
-                    (self._given if each else self._silent).add(asked[node], each, 1, revision)
+                    (self._given if answer else self._silent).add(asked[node], answer, 1, revision)
         return {
-            (witness, node): each
+            (witness, node): confirmation
             for witness, some in absent.items()
-            for (node, _), each in zip(some, given[witness] or (), strict=False)
+            for (node, _), confirmation in zip(some, given[witness] or (), strict=False)
         }
 
     def _absence(
@@ -183,7 +196,8 @@ class Absences(Component):
         context = self._context
         if (member := context.roster.members().get(node)) is None:
             return None
-        name, back_s = context.name_of(node), self._back_s(node)
+        name = context.name_of(node)
+        back_s = self._back_s(node)
         if coverage is not None and coverage.is_covered and self._is_emergency():
             what = phrase("Emergency access cannot reach {name}'s restricted studies.", name=name)
             return Absence(what, until_us=back_s * SECOND)
@@ -243,7 +257,8 @@ class Absences(Component):
         )
 
     def _covered(self, member: Member, coverage: Coverage, stated: HolderSets) -> str:
-        name, now_us = self._context.name_of(member.node), self._context.clock.wall()
+        name = self._context.name_of(member.node)
+        now_us = self._context.clock.wall()
         if member.away_until_s * SECOND > now_us:
             day = day_of(min(member.away_until_s, LATEST_S) * SECOND)
             state = phrase("{name} is away until {day}", name=name, day=day)
@@ -291,7 +306,7 @@ class Absences(Component):
         """Notes on the periods of the next week in which most studies will be out of reach."""
         context = self._context
         members = {n: self._attendance(m) for n, m in context.roster.members().items() if m.answers}
-        stated = {node: each for node in members if (each := statement_of(context, node))}
+        stated = {node: statement for node in members if (statement := statement_of(context, node))}
         if context.node in members:
             found = forecast(context.node, stated, members, context.clock.wall_s() // HOUR_S)
             yield from self._notes(found)
@@ -299,12 +314,19 @@ class Absences(Component):
     def _notes(self, found: Iterable[Shortfall]) -> Iterator[Problem]:
         """One note for the periods with the same hours, share and remedy."""
         days: dict[tuple[str, str, int, NodeId, int], list[int]] = {}
-        for each in found:
-            first, end = localtime(each.first_hour * HOUR_S), localtime(each.end_hour * HOUR_S)
+        for period in found:
+            first = localtime(period.first_hour * HOUR_S)
+            end = localtime(period.end_hour * HOUR_S)
             start, stop = (f"{t.tm_hour:02}:{t.tm_min:02}" for t in (first, end))
-            if each.end_hour - each.first_hour >= 24:
-                stop = self._time(each.end_hour * HOUR_S)
-            key = start, stop, _percent(each.share), each.helper, _percent(each.share_with_helper)
+            if period.end_hour - period.first_hour >= 24:
+                stop = self._time(period.end_hour * HOUR_S)
+            key = (
+                start,
+                stop,
+                _percent(period.share),
+                period.helper,
+                _percent(period.share_with_helper),
+            )
             days.setdefault(key, []).append(first.tm_wday)
         for (start, stop, percent, helper, left), weekdays in [*days.items()][:SHORTFALLS]:
             name = self._context.name_of(helper)
@@ -331,7 +353,8 @@ def expected_back_s(context: NodeContext, member: Member, absent_hours: int) -> 
         return min(member.away_until_s, LATEST_S)
     if absent_hours > LATE_HOURS:
         return 0
-    attendance, stated = _attendance(member, absent_hours), statement_of(context, member.node)
+    attendance = _attendance(member, absent_hours)
+    stated = statement_of(context, member.node)
     has_stopped = stated is not None and stated.stopped
     return (return_hour(attendance, now_s // HOUR_S, has_stopped=has_stopped) or 0) * HOUR_S
 

@@ -107,7 +107,8 @@ class ArchiveWatcher:
                 self._on_change()
         except Exception:  # no lease may be renewed until the archive was compared again
             if self.compared.is_set():
-                self._losses, self.compared = None, trio.Event()
+                self._losses = None
+                self.compared = trio.Event()
             raise
 
     async def wait_compared(self) -> None:
@@ -119,7 +120,9 @@ class ArchiveWatcher:
         """The age of the oldest change that is not recorded yet; None if that is not known."""
         if not self.compared.is_set() or not self._is_resumed or len(self._changing) >= CHANGING:
             return None
-        oldest_s = min((each.first_s for each in self._changing.values()), default=self._polled_s)
+        oldest_s = min(
+            (change.first_s for change in self._changing.values()), default=self._polled_s
+        )
         return trio.current_time() - oldest_s + self._times.look_s
 
     async def record_all(self) -> None:
@@ -182,7 +185,8 @@ class ArchiveWatcher:
 
         Returns whether other studies are not recorded yet, because they may still be growing.
         """
-        store, uids = self._store, dict.fromkeys(self._changing)
+        store = self._store
+        uids = dict.fromkeys(self._changing)
         if self._is_resumed:
             uids |= dict.fromkeys(await self._changes.peek(BATCH + 1))
         if not uids:
@@ -199,7 +203,7 @@ class ArchiveWatcher:
                 self._note_study(now, now_s)
             return False
 
-        own = [each for each in studies if each.own and each.study.instances]
+        own = [row for row in studies if row.own and row.study.instances]
         return any(await store.do(lambda _: [*map(waits, own)])) or len(uids) > BATCH
 
     async def _note(self, uids: Sequence[str]) -> None:
@@ -226,13 +230,16 @@ class ArchiveWatcher:
 
     def _read(self, uids: Sequence[str]) -> list[_StudyNow]:
         archive = self._executor.archive
-        lost, restricted = {loss.study_uid for loss in archive.losses()}, self._rules.restricted()
-        days, studies = archive.study_days(uids), []
+        lost = {loss.study_uid for loss in archive.losses()}
+        restricted = self._rules.restricted()
+        days = archive.study_days(uids)
+        studies = []
         for uid in uids:
             entries = archive.study_entries(uid)
             size = sum(entry.size_bytes for entry in entries)
             study = LeasedStudy(uid, self._node, study_root(entries), len(entries), size)
-            own, erased = self._ownership.looks_after(uid), self._rules.is_erased(uid)
+            own = self._ownership.looks_after(uid)
+            erased = self._rules.is_erased(uid)
             if own:  # if another owner's copies suffice, nobody else triggers the signing
                 self._rules.sign(uid)
             # An incomplete study counts as lost, so that its missing instances are fetched back.
@@ -257,8 +264,10 @@ class ArchiveWatcher:
 
     def _note_study(self, now: _StudyNow, now_s: int) -> NodeId | None:
         """Record one study; if this copy is damaged, return its coordinator."""
-        study, store = now.study, self._store
-        uid, coordinator = study.study_uid, None
+        study = now.study
+        store = self._store
+        uid = study.study_uid
+        coordinator = None
         copy = store.own_copy(uid)
         is_coordinated = copy is not None and store.table.owner_of(copy.origin) == self._node
         if not study.instances and now.given_up and not now.lost:
@@ -298,7 +307,8 @@ class ArchiveWatcher:
         Studies that the archive lists as lost are left out. This happens if only some instances
         have come back after `delete` or the loss of the disk.
         """
-        store, archive = self._store, self._executor.archive
+        store = self._store
+        archive = self._executor.archive
         if not (known := await store.call(store.fact, INCOMPLETE, [])):
             return ()
 
@@ -315,7 +325,8 @@ class ArchiveWatcher:
 
     async def find_removed(self) -> None:
         """Record the studies that have lost instances in the archive, by deletion or damage."""
-        archive, after = self._executor.archive, ""
+        archive = self._executor.archive
+        after = ""
         while held := await self._store.call(self._store.own_studies, after, COMPARED):
             after = max(held)
             here = await self._executor.read(archive.instance_counts, held)
@@ -324,7 +335,8 @@ class ArchiveWatcher:
 
     async def note_new(self, study_uids: Iterable[str]) -> None:
         """Record at once those given studies that this clinic owns and that are not listed yet."""
-        archive, store = self._executor.archive, self._store
+        archive = self._executor.archive
+        store = self._store
         unknown = await store.do(lambda _: {uid for uid in study_uids if not store.knows(uid)})
 
         def own() -> list[str]:

@@ -199,7 +199,8 @@ def _holder_problems(
     member: CopyMemberView, now_us: Micros, *, is_absent: bool
 ) -> Iterator[Problem]:
     """Report copies at a member that this clinic cannot rely on, or does not want there."""
-    name, held = member.name, counted(member.holds, "study", "studies")
+    name = member.name
+    held = counted(member.holds, "study", "studies")
     if member.unproved:
         yield Problem(
             Health.DEGRADED,
@@ -359,7 +360,8 @@ def holders_without_archive(context: NodeContext) -> Iterator[Problem]:
 
 async def older_holders(context: NodeContext, store: CopyStore | None) -> list[Problem]:
     """Report the members that have studies of this clinic, and ignore its lists of readers."""
-    members, found = context.roster.members(), list[Problem]()
+    members = context.roster.members()
+    found = list[Problem]()
     if store is None or not context.config.config.limits_readers:
         return found
     select = (

@@ -62,7 +62,8 @@ class CleanStop(Component):
         """Wait for the first copies that online members are making. Returns the studies left."""
         if (parts := self._copies.parts) is None:
             return 0
-        store, links_with = parts.store, self._context.connections.links_with
+        store = parts.store
+        links_with = self._context.connections.links_with
         with trio.move_on_after(STATE_S):  # a failing disk must not hold up the stop
             await parts.watcher.record_all()
         while await store.call(store.uncopied) and parts.contacts.online():

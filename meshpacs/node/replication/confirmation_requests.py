@@ -82,7 +82,8 @@ class ConfirmationRequests(Component):
         return self._sent.setdefault(link, _OpenRequest())
 
     def _receive(self, link: Link, message: ConfirmCopies | Confirmations) -> None:
-        member, checker = self._context.roster.members().get(link.peer), self._statements.checker
+        member = self._context.roster.members().get(link.peer)
+        checker = self._statements.checker
         if isinstance(message, Confirmations):
             if sent := self._sent.pop(link, None):
                 sent.confirmations = message.confirmations

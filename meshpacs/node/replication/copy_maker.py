@@ -111,7 +111,8 @@ class CopyMaker(Component):
     ) -> tuple[OfferAnswer, ...]:
         """Accept the studies for which there is space."""
         uids = [study.study_uid for study, _ in offers]
-        archive, read = self._archive, self._context.executor.read
+        archive = self._archive
+        read = self._context.executor.read
         absent = await read(lambda: archive.absent_studies(uids))
         unsigned = await read(
             lambda: [
@@ -122,7 +123,8 @@ class CopyMaker(Component):
             ]
         )
         offered_bytes = (await self.space()).offered_bytes
-        here, inside = set(uids).difference(absent), list[str]()
+        here = set(uids).difference(absent)
+        inside = list[str]()
         self._context.seen_states.add(
             (offerer, StudyState(study.study_uid, study.root, study.instances))
             for study, _ in offers
@@ -196,10 +198,11 @@ class CopyMaker(Component):
         if len(self._running) >= COPIES_AT_ONCE:
             return
         await self._note_returns()
-        now_s, least = self._context.clock.wall_s(), max(2, self._store.table.least)
+        now_s = self._context.clock.wall_s()
+        least = max(2, self._store.table.least)
         offers = self._store.offers
         due = await self._store.call(offers.next_accepted, MAX_ACCEPTED_PER_MEMBER, now_s)
-        for accepted in sorted(due, key=lambda each: each.attempts):
+        for accepted in sorted(due, key=lambda copy: copy.attempts):
             uid = accepted.study.study_uid
             is_further = self._node not in accepted.holders and len(accepted.holders) >= least
             most = FURTHER_AT_ONCE if is_further else COPIES_AT_ONCE
@@ -298,7 +301,8 @@ class CopyMaker(Component):
         """
         study = accepted.study
         entries = self._archive.study_entries(study.study_uid)
-        root, size = study_root(entries), sum(entry.size_bytes for entry in entries)
+        root = study_root(entries)
+        size = sum(entry.size_bytes for entry in entries)
         asked = accepted.offerer in accepted.holders and accepted.offerer not in done.unheard
         if done.partial or not (asked or root == study.root):
             return None
@@ -346,7 +350,8 @@ class CopyMaker(Component):
     async def _report_leases(self) -> None:
         if not self._is_stopping:
             await trio.sleep(REPORT_S)
-        leased, self._leased = self._leased, {}
+        leased = self._leased
+        self._leased = {}
         async with trio.open_nursery() as nursery:
             for offerer, study_uids in leased.items():
                 nursery.start_soon(self._report_to, offerer, study_uids)

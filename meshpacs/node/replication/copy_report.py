@@ -64,9 +64,11 @@ class CopyReport(Component):
 
     async def overview(self, speed: float, space: Space) -> CopiesView:
         """All copies. `speed`: bytes per second that were copied lately; 0 if unknown."""
-        node, config = self._context.node, self._context.config.config
+        node = self._context.node
+        config = self._context.config.config
         late_s = self._context.clock.wall_s() - LATE_S
-        by, spaces = _ByMember(), self._contacts.spaces.values()
+        by = _ByMember()
+        spaces = self._contacts.spaces.values()
         room = min((room_for_extra(s.offered_bytes, s.used_bytes) for s in spaces), default=0)
 
         def read(con: sqlite3.Connection) -> tuple[_Studies, list[int], list[str]]:
@@ -116,10 +118,14 @@ class CopyReport(Component):
 
     def _count(self, by: _ByMember) -> _Studies:
         """Count the studies by the totals of their placements, and fill `by`."""
-        node, table, studies = self._context.node, self._store.table, _Studies()
-        owner_of, allowed_for = cache(table.owner_of), cache(table.allowed)
+        node = self._context.node
+        table = self._store.table
+        studies = _Studies()
+        owner_of = cache(table.owner_of)
+        allowed_for = cache(table.allowed)
         for total in self._store.shared.totals():
-            placed, count = total.placement, total.studies
+            placed = total.placement
+            count = total.studies
             is_foreign = node not in (placed.origin, owner_of(placed.origin))
             if is_foreign:  # it is listed only if it has a copy here
                 studies.held += count
@@ -148,7 +154,8 @@ class CopyReport(Component):
 
     def _count_additions(self, studies: _Studies, by: _ByMember) -> None:
         """Count the studies that are listed under this node only because of its additions."""
-        con, added = self._store.connect(), "added_to CROSS JOIN studies USING (study)"
+        con = self._store.connect()
+        added = "added_to CROSS JOIN studies USING (study)"
         shared = f"SELECT count(*) FROM {added} WHERE wanted != ?"  # noqa: S608
         studies.foreign += con.execute(shared, (RESTRICTED,)).fetchone()[0]
         holders = con.execute("SELECT holder FROM added_to CROSS JOIN copies USING (study)")
@@ -159,9 +166,11 @@ class CopyReport(Component):
 
         It owns part of the study or has added to it, or the study's true owner allows it.
         """
-        table, archive, rules = self._store.table, self._context.archive, self._rules
+        table = self._store.table
+        archive = self._context.archive
+        rules = self._rules
         owner_of = rules.ownership.owner_of
-        origins = [each for each in self._context.names() if holder in (each, owner_of(each))]
+        origins = [node for node in self._context.names() if holder in (node, owner_of(node))]
         signed = {uid for origin in origins for uid in archive.studies_from(origin)}
         added = {uid for origin in origins for uid in archive.studies_added_by(origin)}
         con = self._store.connect()
@@ -214,7 +223,8 @@ class CopyReport(Component):
 
     def _member(self, node: NodeId, by: _ByMember, *, allowed: bool) -> CopyMemberView:
         contacts = self._contacts
-        member, known = self._context.roster.members()[node], contacts.attendance.get(node)
+        member = self._context.roster.members()[node]
+        known = contacts.attendance.get(node)
         space = contacts.spaces.get(node, NO_SPACE)
         return CopyMemberView(
             node=node,
@@ -240,8 +250,10 @@ class CopyReport(Component):
 
     async def leases(self, study_uid: str) -> Leases | None:
         """A study's leases, and the plan for its copies; None if it is not listed."""
-        node, names = self._context.node, self._context.names()
-        least, name_of = self._context.config.config.copies_least, self._context.name_of
+        node = self._context.node
+        names = self._context.names()
+        least = self._context.config.config.copies_least
+        name_of = self._context.name_of
 
         def read(con: sqlite3.Connection) -> Leases | None:
             found = con.execute(
@@ -253,7 +265,8 @@ class CopyReport(Component):
                 return None
             number, origin, coordinator, root, instances, size, wanted, lacking = found
             table = self._store.table
-            owner, copies = table.owner_of(table.added_to(study_uid) or origin), {}
+            owner = table.owner_of(table.added_to(study_uid) or origin)
+            copies = {}
             for holder, held, until_s, *flags in con.execute(
                 f"SELECT holder, held, until_s, holder IN gone, failed, {EXCLUDED},"  # noqa: S608
                 " copies.root != ?, holder = ?, leaving FROM copies JOIN studies USING (study)"

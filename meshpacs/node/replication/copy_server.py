@@ -89,7 +89,8 @@ class CopyServer(Component):
         await self._takeover.note_owners()
         match message:
             case AskSpace():
-                space, now_s = await self._maker.space(), self._context.clock.wall_s()
+                space = await self._maker.space()
+                now_s = self._context.clock.wall_s()
                 awaited = await self._store.call(self._store.offers.awaited_bytes, now_s)
                 space = replace(space, used_bytes=space.used_bytes + awaited)
                 return await self._moves.answer(peer, message, space)
@@ -108,7 +109,9 @@ class CopyServer(Component):
                     await self._forgotten.note_leases(peer, leased)
                     if not message.groups:
                         self._on_copied(sum(study.bytes for study in leased))
-                        if await self._proofs.note_copied(peer, [e.study_uid for e in leased]):
+                        if await self._proofs.note_copied(
+                            peer, [lease.study_uid for lease in leased]
+                        ):
                             self._contacts.contact_soon(peer)
                 return answer
 
@@ -169,5 +172,6 @@ class _BegunLink:
         await self._link.send(*messages)
 
     async def receive(self) -> Message:
-        first, self._first = self._first, None
+        first = self._first
+        self._first = None
         return await self._link.receive() if first is None else first

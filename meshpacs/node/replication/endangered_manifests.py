@@ -40,5 +40,9 @@ class EndangeredManifests(Component):
             )
 
     def _has_several_versions(self, study_uid: str) -> bool:
-        own = (e for e in self._manifests.kept(study_uid) if e.origin == self._context.node)
-        return any(each.version > FIRST_VERSION for each in own)
+        own = (
+            manifest
+            for manifest in self._manifests.kept(study_uid)
+            if manifest.origin == self._context.node
+        )
+        return any(manifest.version > FIRST_VERSION for manifest in own)

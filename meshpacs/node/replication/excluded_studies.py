@@ -85,7 +85,8 @@ class ExcludedStudies:
         return ()
 
     async def _list_studies(self, origins: Collection[NodeId]) -> None:
-        archive, excluding = self._context.archive, frozenset(origins)
+        archive = self._context.archive
+        excluding = frozenset(origins)
 
         def read_all() -> dict[str, tuple[NodeId, ...]]:
             uids = (uid for origin in excluding for uid in archive.studies_from(origin))

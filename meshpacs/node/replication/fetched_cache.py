@@ -110,12 +110,16 @@ class FetchedCache(Component):
         if trio.current_time() >= self._compare_s:  # for ended leases, and new owners
             await self._forget_absent()
             self._changes.seek((0, 0))
-            self._compare_s, self._trim_s, self._place = trio.current_time() + times.hour_s, -inf, 0
+            self._compare_s = trio.current_time() + times.hour_s
+            self._trim_s = -inf
+            self._place = 0
         if await self._changes.poll():
             self._trim_s = -inf
         self._place = None
         if self._trimmed_to != self._most_bytes:
-            self._trimmed_to, self._trim_s, self._retries = self._most_bytes, -inf, {}
+            self._trimmed_to = self._most_bytes
+            self._trim_s = -inf
+            self._retries = {}
         if trio.current_time() >= self._trim_s:
             self._trim_s = trio.current_time() + RETRY_S
             if await self._trim(times.hour_s):
@@ -151,7 +155,8 @@ class FetchedCache(Component):
 
     async def _note(self, since: Mapping[str, int]) -> None:
         """Add those of the studies to the cache table that are neither leased nor owned."""
-        store, archive = self._store, self._context.archive
+        store = self._store
+        archive = self._context.archive
 
         def unleased(con: sqlite3.Connection) -> dict[str, int]:
             listed = "SELECT coalesce(max(instances), 0) FROM cache WHERE study_uid = ?"
@@ -160,7 +165,12 @@ class FetchedCache(Component):
 
         def changed(listed: Mapping[str, int]) -> list[tuple[str, int, int, int]]:
             return [
-                (uid, count, sum(e.size_bytes for e in archive.study_entries(uid)), since[uid])
+                (
+                    uid,
+                    count,
+                    sum(entry.size_bytes for entry in archive.study_entries(uid)),
+                    since[uid],
+                )
                 for uid, count in archive.instance_counts(listed).items()
                 if count != listed[uid] and not self._rules.ownership.looks_after(uid)
             ]
@@ -172,7 +182,8 @@ class FetchedCache(Component):
 
     async def _trim(self, longest_pause_s: float) -> bool:
         """Drop copies until the cache fits into its size; returns whether it does."""
-        context, tried = self._context, set[str]()
+        context = self._context
+        tried = set[str]()
 
         def must_stay(uid: str) -> bool:
             waits = trio.current_time() < self._retries.get(uid, (-inf, 0))[0]
@@ -200,13 +211,19 @@ class FetchedCache(Component):
 
     def _read(self, copies: Sequence[CachedCopy]) -> list[_Study]:
         """The given copies that may be evicted, as far as this node knows."""
-        archive, found = self._context.archive, []
+        archive = self._context.archive
+        found = []
         conflicts = archive.conflicts()
         for copy in copies:
             uid = copy.study_uid
-            entries, origins = archive.study_entries(uid), self._rules.ownership.listed_origins(uid)
+            entries = archive.study_entries(uid)
+            origins = self._rules.ownership.listed_origins(uid)
             if entries and not self._rules.must_stay(uid):
-                aside = {(each.sop_uid, each.aside) for each in conflicts if each.study_uid == uid}
+                aside = {
+                    (conflict.sop_uid, conflict.aside)
+                    for conflict in conflicts
+                    if conflict.study_uid == uid
+                }
                 origin = NodeId(min(origins, default=self._context.node))
                 owners = self._rules.ownership.listed_owners(uid)
                 found.append(_Study(copy, entries, contents_of(entries) | aside, origin, owners))
@@ -257,7 +274,9 @@ class FetchedCache(Component):
         The transaction that checks the copy also adds it to `dropping`, and offers of it are
         refused from then on. Otherwise a lease could be granted for data that is being deleted.
         """
-        context, store, uid = self._context, self._store, study.copy.study_uid
+        context = self._context
+        store = self._store
+        uid = study.copy.study_uid
 
         def begin(con: sqlite3.Connection) -> bool:
             row = con.execute(f"{_CACHED} AND study_uid = ?2", (context.node, uid)).fetchone()

@@ -71,7 +71,9 @@ class ForgottenInstances(Component):
             return own.origin == self._context.node and own.root != study.root
 
         if found := await self._store.do(lambda _: [*filter(may_differ, studies)]):
-            self._differing.setdefault(holder, {}).update((e.study_uid, e.root) for e in found)
+            self._differing.setdefault(holder, {}).update(
+                (lease.study_uid, lease.root) for lease in found
+            )
             self.worker.wake()
 
     async def _ask_holders(self) -> object:

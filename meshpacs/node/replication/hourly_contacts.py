@@ -145,9 +145,11 @@ class HourlyContacts:
 
     async def candidates(self) -> list[Candidate]:
         """The members that get offers: this node, and the partners that each owner allows."""
-        context, online = self._context, self.online()
+        context = self._context
+        online = self.online()
         able = {node: member.hours for node, member in online.items() if member.free_bytes > 0}
-        own_hours, chosen = self.hours().get(context.node, 0), dict[NodeId, None]()
+        own_hours = self.hours().get(context.node, 0)
+        chosen = dict[NodeId, None]()
         full = {node for node in able if _is_nearly_full(self.spaces[node])}
         for allowed in self._allowed_lists():
             some = {node: its for node, its in able.items() if not allowed or node in allowed}
@@ -174,7 +176,8 @@ class HourlyContacts:
         If an owner is gone, or no owner is known, any holder can be the coordinator. All members
         that are online are returned then.
         """
-        members, known = self._members(), self._context.roster.members()
+        members = self._members()
+        known = self._context.roster.members()
         found = [owner for owner in owners if owner in members and owner not in self.gone]
         if not owners or any(owner in self.gone or owner not in known for owner in owners):
             found += self.spaces
@@ -199,7 +202,8 @@ class HourlyContacts:
         ]
 
     def _members(self) -> dict[NodeId, Member]:
-        members, own = self._context.roster.members(), self._context.node
+        members = self._context.roster.members()
+        own = self._context.node
         if own in members and not members[own].answers:  # they would refuse a researcher
             return {}
         return {
@@ -252,7 +256,8 @@ class HourlyContacts:
         hour = int(self._context.clock.wall() / 1_000_000 / self._times.hour_s)
         own = self._own_hours()
         own.note(hour)
-        memory.shares, memory.last_hour = own.shares, own.last_hour
+        memory.shares = own.shares
+        memory.last_hour = own.last_hour
         await self.publish_hours()
         members = self._members()
         self.attendance = {node: self._expected(member) for node, member in members.items()}
@@ -418,7 +423,9 @@ class HourlyContacts:
         if peer in self._contacting or member is None:
             return
         self._contacting[peer] = None
-        answered, was_online, ways = False, peer in self.spaces, self._ways(member)
+        answered = False
+        was_online = peer in self.spaces
+        ways = self._ways(member)
         began_s = trio.current_time()
         try:
             with trio.move_on_after(CONTACT_S):

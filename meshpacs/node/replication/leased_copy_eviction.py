@@ -32,7 +32,8 @@ class LeasedCopyEviction(Component):
 
         At a node that is always on, the copies within its age limit go last.
         """
-        archive, config = self._context.archive, self._context.config.config
+        archive = self._context.archive
+        config = self._context.config.config
         free = await self._context.executor.read(archive.free_bytes)
         missing = archive.keep_free_bytes + LOW_DISK_BYTES - free
         held = await self._store.call(self._store.offers.held_bytes)

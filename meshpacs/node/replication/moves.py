@@ -68,11 +68,13 @@ class Moves(Component):
             MeshError: the link is lost, the member broke the protocol, or the disk is failing.
         """
         await self._note_dates()
-        moves, config = self._store.moves, self._context.config.config
+        moves = self._store.moves
+        config = self._context.config.config
         await self._store.do(
             lambda _: moves.configure(is_on=config.copies_moves, most=config.copies_most)
         )
-        hours, now_s = self.contacts.current_hours(), self._context.clock.wall_s()
+        hours = self.contacts.current_hours()
+        now_s = self._context.clock.wall_s()
         await requests.exchange(self._store, lambda _: moves.contact(peer, hours, now_s))
         self._on_change()
         if self.contacts.reach is None:  # the members' hours may not have been known before
@@ -80,7 +82,8 @@ class Moves(Component):
 
     def limit_day(self, space: Space) -> int | None:
         """This node's age limit if it had this space; None unless it is always on."""
-        node, now_s = self._context.node, self._context.clock.wall_s()
+        node = self._context.node
+        now_s = self._context.clock.wall_s()
         if not is_always_on(self.contacts.hours().get(node, 0)):
             return None
         reported = self._reports.limit(space, now_s).day
@@ -88,7 +91,8 @@ class Moves(Component):
 
     async def _note_dates(self) -> None:
         """Once an hour, date the own studies that came from an older release or a former owner."""
-        ages, executor = self._store.demand.ages, self._context.executor
+        ages = self._store.demand.ages
+        executor = self._context.executor
         async with self._dating:
             if trio.current_time() < self._dated_s + self._times.hour_s:
                 return
@@ -110,19 +114,22 @@ class Moves(Component):
 
     def _members(self) -> tuple[list[NodeId], list[NodeId]]:
         """The members that are always on, and those that close. Gone ones are left out."""
-        members, hours = self._context.roster.members(), self.contacts.hours()
+        members = self._context.roster.members()
+        hours = self.contacts.hours()
         present = [one for one in hours if members[one].answers and one not in self.contacts.gone]
         always_on = [one for one in present if is_always_on(hours[one])]
         return always_on, [one for one in present if one not in always_on]
 
     async def _count_reach(self) -> None:
         """Count this clinic's studies that no always-on member has, if anything has changed."""
-        context, (always_on, closing) = self._context, self._members()
+        context = self._context
+        (always_on, closing) = self._members()
         if not always_on or context.node not in closing:
             self.contacts.reach = self._counted = None
             return
         await self._note_dates()
-        config, allowed = context.config.config, context.own_allowed_holders()
+        config = context.config.config
+        allowed = context.own_allowed_holders()
         is_allowed = not allowed or any(one in allowed for one in always_on)
         moves = config.copies_moves and config.copies_least > 1 and is_allowed
 
@@ -143,7 +150,8 @@ class Moves(Component):
 
     async def view(self, own: Space) -> AlwaysOnView | None:
         """How far back the always-on members reach. `own` is this node's space."""
-        context, (always_on, closing) = self._context, self._members()
+        context = self._context
+        (always_on, closing) = self._members()
         spaces = self.contacts.spaces | {context.node: own}
         unreachable_since = context.connections.unreachable_since
         are_on = all(one in spaces and unreachable_since(one) is None for one in always_on)

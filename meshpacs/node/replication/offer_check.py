@@ -32,7 +32,8 @@ class OfferCheck(Component):
 
     async def may_copy(self, member: NodeId, study_uid: str) -> bool:
         """Whether a member owns a study, has a lease for it, or was offered it."""
-        context, access = self._context, self._access
+        context = self._context
+        access = self._access
         owners = await context.executor.read(self._ownership.known_owners, study_uid)
         if member in owners and not await access.unreadable(member, [study_uid]):
             return True
@@ -50,7 +51,7 @@ class OfferCheck(Component):
         if Offered(offered=True) in answers.values():
             return True
         # An older coordinator cannot say it, nor one that is off. Browsing is enough then.
-        is_unknown = any(isinstance(each, NoAnswer) for each in answers.values())
+        is_unknown = any(isinstance(answer, NoAnswer) for answer in answers.values())
         limits = access.lists.limits(member)
         return is_unknown and (limits is None or owners <= limits.open_origins)
 

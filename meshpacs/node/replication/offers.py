@@ -90,9 +90,12 @@ class Offers(Component):
         """Make one round of offers. Returns the next pause in seconds, if studies are postponed."""
         contacts = self.contacts
         candidates = await contacts.candidates()
-        hours, now_s = contacts.hours(), self._clock.wall_s()
-        others, current = contacts.online().values(), contacts.current_hours()
-        store, config = self._store, self._context.config.config
+        hours = contacts.hours()
+        now_s = self._clock.wall_s()
+        others = contacts.online().values()
+        current = contacts.current_hours()
+        store = self._store
+        config = self._context.config.config
         postponed = self._still_postponed()
 
         def plan() -> tuple[_ByHolder, _ByHolder]:
@@ -133,12 +136,13 @@ class Offers(Component):
                 return offer
             return replace(study, origin=origin), holders
 
-        return {to: tuple(offered(to, each) for each in some) for to, some in offers.items()}
+        return {to: tuple(offered(to, study) for study in some) for to, some in offers.items()}
 
     async def _offer(
         self, holder: NodeId, studies: Sequence[StudyHolders], *, are_moves: bool = False
     ) -> None:
-        offers, wall_s = self._store.offers, self._clock.wall_s
+        offers = self._store.offers
+        wall_s = self._clock.wall_s
         asked_s = trio.current_time()
         try:
             answers = await self._ask(holder, studies)

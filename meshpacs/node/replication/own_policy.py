@@ -111,7 +111,8 @@ class OwnPolicy(Policy):
             self._process = self._start()
             self.gain_hours = _exchange(self._process, b"", "import", LOAD_S)
             log.info("policy_loaded", policy=self._name)
-        call, began_s = pickle.dumps((method, given)), time.monotonic()
+        call = pickle.dumps((method, given))
+        began_s = time.monotonic()
         result = _exchange(self._process, call, f"{method}()", self._left_s)
         self._left_s = min(ANSWER_S, self._left_s - (time.monotonic() - began_s) + MEAN_ANSWER_S)
         return result
@@ -166,7 +167,8 @@ def _exchange(process: subprocess.Popen[bytes], call: bytes, step: str, limit_s:
         process.stdin.flush()
         fault, result = pickle.load(process.stdout)  # noqa: S301
     except (OSError, EOFError, pickle.UnpicklingError):
-        fault, result = phrase("its process ended during {step}", step=step), None
+        fault = phrase("its process ended during {step}", step=step)
+        result = None
     finally:
         watchdog.cancel()
     if is_late.is_set():

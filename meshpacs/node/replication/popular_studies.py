@@ -44,14 +44,17 @@ class PopularStudies:
                 studies += self._views(
                     node, [s for s in answer.studies[:LISTED] if is_uid(s.study_uid)]
                 )
-        studies.sort(key=lambda each: (-each.demand, -each.copies, each.study_uid))
-        first = {each.study_uid: each for each in reversed(studies)}  # several owners may list one
+        studies.sort(key=lambda study: (-study.demand, -study.copies, study.study_uid))
+        # Several owners may list the same study.
+        first = {study.study_uid: study for study in reversed(studies)}
 
         def names(*why: NoAnswer) -> tuple[str, ...]:
-            return tuple(sorted(context.name_of(n) for n, each in answers.items() if each in why))
+            return tuple(
+                sorted(context.name_of(n) for n, answer in answers.items() if answer in why)
+            )
 
         return PopularView(
-            tuple(each for each in studies if first[each.study_uid] is each)[:LISTED],
+            tuple(study for study in studies if first[study.study_uid] is study)[:LISTED],
             unheard=names(NoAnswer.SILENT, NoAnswer.FAULTY),
             outdated=names(NoAnswer.UNSUPPORTED),
         )
@@ -64,7 +67,8 @@ class PopularStudies:
 
     async def of_study(self, coordinator: NodeId, study_uid: str) -> Demand | None:
         """A study's demand; None if nobody has used it, or its coordinator does not report it."""
-        context, query = self._context, AskPopular(study_uid)
+        context = self._context
+        query = AskPopular(study_uid)
         answer: Popular | NoAnswer = NoAnswer.SILENT
         if coordinator == context.node:
             answer = await self._answer(coordinator, query)
@@ -88,35 +92,36 @@ class PopularStudies:
 
     async def _answer(self, peer: NodeId, query: AskPopular) -> Popular:
         studies = await self._most_used(query.study_uid)
-        uids = [each.study_uid for each in studies]
+        uids = [study.study_uid for study in studies]
         unreadable = await self._access.unreadable(peer, uids, also_absent=True)
-        return Popular(tuple(each for each in studies if each.study_uid not in unreadable))
+        return Popular(tuple(study for study in studies if study.study_uid not in unreadable))
 
     def _views(self, node: NodeId, studies: Iterable[PopularStudy]) -> list[PopularStudyView]:
         return [
             PopularStudyView(
-                study_uid=each.study_uid,
+                study_uid=study.study_uid,
                 coordinator=self._context.name_of(node),
-                demand=each.demand / 100,
-                clinics=each.clinics,
-                days_ago=each.days_ago,
-                wanted=each.wanted,
-                copies=each.copies,
-                cached=each.cached,
-                reason=each.reason.name.lower(),
+                demand=study.demand / 100,
+                clinics=study.clinics,
+                days_ago=study.days_ago,
+                wanted=study.wanted,
+                copies=study.copies,
+                cached=study.cached,
+                reason=study.reason.name.lower(),
             )
-            for each in studies
+            for study in studies
         ]
 
     async def _most_used(self, only: str = "") -> tuple[PopularStudy, ...]:
-        store, config = self._store(), self._context.config.config
+        store = self._store()
+        config = self._context.config.config
         if store is None:
             return ()
         today = self._context.clock.wall_s() // DAY_S
         return await store.do(
             lambda con: tuple(
-                _with_copies(con, store, each, config.copies_least, config.copies_most, today)
-                for each in store.demand.most_used(LISTED, today, only)
+                _with_copies(con, store, demand, config.copies_least, config.copies_most, today)
+                for demand in store.demand.most_used(LISTED, today, only)
             )
         )
 

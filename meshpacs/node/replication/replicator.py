@@ -155,7 +155,8 @@ class Replicator:
 
         Instances that are not here are left out.
         """
-        archive, store = self._context.archive, self.store
+        archive = self._context.archive
+        store = self.store
 
         def read() -> tuple[dict[str, str], dict[str, Digest]]:
             studies = archive.studies_of(sop_uids)
@@ -221,14 +222,17 @@ class Replicator:
                     await trio.sleep(self._times.look_s)
                 nursery.cancel_scope.cancel()
         finally:
-            self._parts, self.lost = None, {}
+            self._parts = None
+            self.lost = {}
             with trio.CancelScope(shield=True):
                 if isinstance(policy, OwnPolicy):
                     await trio.to_thread.run_sync(policy.close)
                 await store.close()
 
     def _workers_of(self, parts: ReplicationParts) -> tuple[Worker, ...]:
-        times, store, ready = self._times, parts.store, parts.contacts.ready.wait
+        times = self._times
+        store = parts.store
+        ready = parts.contacts.ready.wait
 
         async def note_lost() -> None:
             self.lost = await store.call(store.table.lost)
@@ -258,7 +262,8 @@ class Replicator:
         )
 
     def _create_parts(self, store: CopyStore, links: LinkPool) -> ReplicationParts:
-        context, times = self._context, self._times
+        context = self._context
+        times = self._times
         maker = CopyMaker(context, store, self._fetcher, links, self._used, self._rules.restricted)
         offers = Offers(context, store, links, maker, times)
         moves = Moves(context, store, times, offers.worker.wake)
@@ -476,7 +481,8 @@ class Replicator:
 
     async def _note_deleted(self, study: RemovedStudy) -> None:
         """Record that a user deleted a study here, so that no copy of it is accepted."""
-        parts, study_uid = self._parts, study.uid
+        parts = self._parts
+        study_uid = study.uid
         if parts is None:
             return
         try:
@@ -487,14 +493,16 @@ class Replicator:
         except MeshError as fault:  # the next start finds that the study is missing
             log.warning("deletion_not_noted", study=study_uid, cause=fault.what)
             return
-        self.lost = {uid: each for uid, each in self.lost.items() if uid != study_uid}
+        self.lost = {uid: loss for uid, loss in self.lost.items() if uid != study_uid}
         if coordinator is not None:
             parts.contacts.renew_now(coordinator)
         parts.offers.worker.wake()
 
     async def _note_erased(self, study: RemovedStudy) -> None:
         """Record that instances of a study were erased at all members, and are hidden here."""
-        parts, archive, study_uid = self._parts, self._context.archive, study.uid
+        parts = self._parts
+        archive = self._context.archive
+        study_uid = study.uid
         if parts is not None:
             with logged("erasure_not_noted", study=study_uid):
                 await parts.cache.forget([study_uid])  # remaining instances are listed again
@@ -512,7 +520,8 @@ class Replicator:
 
     async def _note_restored(self, study_uid: str) -> None:
         """Count a study again after it was restored, or after its erasure was stopped."""
-        parts, archive = self._parts, self._context.archive
+        parts = self._parts
+        archive = self._context.archive
         if parts is None:
             return
 
@@ -521,7 +530,9 @@ class Replicator:
             entries = archive.study_entries(study_uid)
             if self._ownership.looks_after(study_uid) or not origins or not entries:
                 return None
-            if {*entries} - {e for each in self._manifests.kept(study_uid) for e in each.entries}:
+            if {*entries} - {
+                entry for manifest in self._manifests.kept(study_uid) for entry in manifest.entries
+            }:
                 return None  # the owner's offer brings the manifest that lists them again
             size = sum(entry.size_bytes for entry in entries)
             origin = origins[0]

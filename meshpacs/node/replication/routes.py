@@ -38,7 +38,8 @@ async def _export_copies(
 async def _import_copies(
     copies: Replicator, send: SendEvents, *, folder: str, from_former_member: bool = False
 ) -> object:
-    disk, report = absolute_path(folder), partial(_send_progress, send)
+    disk = absolute_path(folder)
+    report = partial(_send_progress, send)
     return await copies.import_from_disk(disk, report, from_former=from_former_member)
 
 

@@ -20,8 +20,11 @@ from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.restrictions.patient_studies import OwnStudiesWhere
 from meshpacs.node.signed_notes.store import NoteStore
 
-FIRST_S, LONGEST_S = 30.0, 3600.0
-"""The first and the longest pause, in seconds, between two counts of the sets. It doubles."""
+FIRST_S = 30.0
+"""The first pause, in seconds, between two counts of the sets. It doubles."""
+
+LONGEST_S = 3600.0
+"""The longest pause, in seconds, between two counts of the sets."""
 
 CHECK_S = 10.0
 """Seconds between two looks for statements that are not checked yet."""
@@ -50,11 +53,13 @@ class Statements(Component):
     def _members(self) -> dict[NodeId, HolderSets | None]:
         members = self._context.roster.members().values()
         return {
-            each.node: statement_of(self._context, each.node) for each in members if each.answers
+            member.node: statement_of(self._context, member.node)
+            for member in members
+            if member.answers
         }
 
     def _corrections(self, signer: NodeId) -> int:
-        return sum(each.note.by == signer for each in self._notes.table.notes.all(Act.CORRECT))
+        return sum(signed.note.by == signer for signed in self._notes.table.notes.all(Act.CORRECT))
 
     async def _keep_up(self) -> float:
         if (parts := self._copies.parts) is None or (lag_s := parts.watcher.lag_s) is None:
@@ -64,7 +69,8 @@ class Statements(Component):
 
     async def publish(self, store: CopyStore, made_s: int, *, stopped: bool = False) -> None:
         """State the studies that were received up to `made_s`, if that tells the members enough."""
-        members, corrections = self._members(), self._corrections(self._context.node)
+        members = self._members()
+        corrections = self._corrections(self._context.node)
         if len(members) > MAX_MONITORED_MEMBERS:  # the gossip grows with the square of their number
             return
         if (parts := self._copies.parts) is None:
@@ -75,10 +81,12 @@ class Statements(Component):
             store.shared.state, members, made_s,
             stopped=stopped, corrections=corrections, unaccounted=unaccounted,
         )  # fmt: skip
-        old, now_s = members.get(self._context.node), trio.current_time()
+        old = members.get(self._context.node)
+        now_s = trio.current_time()
         is_due = old is None or old.is_outdated_by(new, now_s - self._published_s)
         if stopped or (is_due and not self._has_stopped):
-            self._published_s, self._has_stopped = now_s, stopped
+            self._published_s = now_s
+            self._has_stopped = stopped
             await self._membership.publish_holder_sets(new)
 
     async def _check_stops(self) -> None:
@@ -96,13 +104,15 @@ class Statements(Component):
         is_own = asker == self._context.node
         withheld = () if is_own else await self._gate.withheld(OtherMember(asker))
         absent = request.absent[:MAX_CONFIRMATIONS]
-        return Confirmations(tuple([await self._confirm(*each, withheld) for each in absent]))
+        return Confirmations(tuple([await self._confirm(*pair, withheld) for pair in absent]))
 
     async def _confirm(
         self, absent: NodeId, number: int, withheld: Collection[str]
     ) -> Confirmation:
-        context, parts = self._context, self._copies.parts
-        known, stated = context.roster.record(absent), self._members().get(absent)
+        context = self._context
+        parts = self._copies.parts
+        known = context.roster.record(absent)
+        stated = self._members().get(absent)
         if parts is None or known is None or stated is None or context.home.restored.exists():
             return Confirmation()
         # A newer record shows that the member has run since. A lacking correction hides a name.

@@ -55,7 +55,8 @@ class StorageProofs:
         Raises:
             MeshError: the link is lost, the member broke the protocol, or the disk is failing.
         """
-        node, before_s = self._context.node, self._context.clock.wall_s() - self._times.prove_s
+        node = self._context.node
+        before_s = self._context.clock.wall_s() - self._times.prove_s
 
         def find(con: sqlite3.Connection) -> list[tuple[str, Digest]]:
             rows = con.execute(
@@ -93,7 +94,8 @@ class StorageProofs:
     async def _ask_some(
         self, peer: NodeId, requests: Requests, roots: Mapping[str, Digest]
     ) -> None:
-        archive, key = self._context.archive, os.urandom(32)
+        archive = self._context.archive
+        key = os.urandom(32)
 
         def choose() -> dict[str, tuple[Digest, int, bytes]]:
             """By study, a random chunk and its proof."""
@@ -166,7 +168,8 @@ class StorageProofs:
 
     def _unread(self, con: sqlite3.Connection) -> list[str]:
         """The copies that are overdue for rereading, the oldest first."""
-        node, before_s = self._context.node, self._context.clock.wall_s() - self._times.read_s
+        node = self._context.node
+        before_s = self._context.clock.wall_s() - self._times.read_s
         rows = con.execute(
             "SELECT study_uid FROM copies JOIN studies USING (study)"
             " LEFT JOIN proofs USING (study_uid, holder) WHERE holder = ?1 AND origin != ?1"
@@ -177,7 +180,8 @@ class StorageProofs:
         return [study_uid for (study_uid,) in rows]
 
     async def _read(self, study_uid: str) -> None:
-        archive, node = self._context.archive, self._context.node
+        archive = self._context.archive
+        node = self._context.node
 
         def read() -> None:
             for entry in archive.study_entries(study_uid):

@@ -90,7 +90,8 @@ class Takeover(Component):
 
         One of the owners must be in `left`, unless that is None.
         """
-        store, archive = self._store, self._context.archive
+        store = self._store
+        archive = self._context.archive
 
         def is_unknown(uid: str) -> bool:
             return not store.knows(uid) and store.offers.accepted(uid) is None
@@ -107,7 +108,8 @@ class Takeover(Component):
                     and (entries := archive.study_entries(uid))
                 ):
                     size = sum(entry.size_bytes for entry in entries)
-                    origin, root = NodeId(min(origins)), study_root(entries)
+                    origin = NodeId(min(origins))
+                    root = study_root(entries)
                     found.append(LeasedStudy(uid, origin, root, len(entries), size))
             return found
 

@@ -79,7 +79,8 @@ class UsageReports(Component):
 
     async def update_wanted(self) -> None:
         """Recompute all studies' wanted copies if the day or `copies.most` has changed."""
-        day, most = self._day(), self._context.config.config.copies_most
+        day = self._day()
+        most = self._context.config.config.copies_most
 
         def work(con: sqlite3.Connection) -> None:
             con.execute("DELETE FROM unreported WHERE day < ?", (day - KEPT_DAYS,))
@@ -136,9 +137,14 @@ class UsageReports(Component):
     async def _store_uses(
         self, uses: Sequence[tuple[str, NodeId]], contacts: HourlyContacts
     ) -> None:
-        context, store, archive = self._context, self._store, self._context.archive
-        node, now_s, most = context.node, context.clock.wall_s(), context.config.config.copies_most
-        uids, day = {uid: None for uid, _ in uses}, now_s // DAY_S
+        context = self._context
+        store = self._store
+        archive = self._context.archive
+        node = context.node
+        now_s = context.clock.wall_s()
+        most = context.config.config.copies_most
+        uids = {uid: None for uid, _ in uses}
+        day = now_s // DAY_S
 
         def read() -> tuple[dict[str, int], dict[str, list[NodeId]]]:
             owners = {uid: self._ownership.listed_owners(uid) for uid in uids}
@@ -199,7 +205,8 @@ class UsageReports(Component):
 
         `has_space` is False while the member is being asked for its space; offers follow that.
         """
-        day, most = self._day(), self._context.config.config.copies_most
+        day = self._day()
+        most = self._context.config.config.copies_most
         await self._watcher.note_new([uid for uid, _, _ in report.retrievals])
         is_owed = await self._store.do(
             lambda _: self._store.demand.note_uses(

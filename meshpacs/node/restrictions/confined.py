@@ -28,7 +28,7 @@ class ConfinedStudies(Component):
         """Store which of these studies their sender confines. One task at a time may call it."""
         wanted = {f"{uid} {sender.hex()}": uid in confined for uid in study_uids}
         old = self._table.fact(CONFINED)
-        if any((each in old) != wanted[each] for each in wanted):
+        if any((key in old) != wanted[key] for key in wanted):
             new = old.difference(wanted).union(filter(wanted.get, wanted))
             await trio.to_thread.run_sync(self._table.set_fact, CONFINED, new)
 
@@ -36,7 +36,8 @@ class ConfinedStudies(Component):
         """The studies that a member, or anybody outside this clinic, must not get from here."""
         if not (entries := self._table.fact(CONFINED)):
             return ()
-        archive, owner_of = self._context.archive, self._ownership.owner_of
+        archive = self._context.archive
+        owner_of = self._ownership.owner_of
         senders = _senders_by_study(entries)
 
         def is_kept(uid: str) -> bool:

@@ -57,7 +57,8 @@ class Consents(Component):
     _audit: AuditLog
 
     def __post_init__(self) -> None:
-        self._resolver, self._store = self._restrictions.resolver, self._exchange.store
+        self._resolver = self._restrictions.resolver
+        self._store = self._exchange.store
         self._lock = Lock()
         self._lacks: dict[str, bool] = {}
         """By study, whether it lacks consent. Entries are dropped when that may have changed."""
@@ -69,7 +70,8 @@ class Consents(Component):
         self._changed: list[str] = []
         """Patient IDs whose studies are still to be dropped from `_lacks`."""
         self._table.on_consent = self._changed.extend
-        self._deciding, self._reconciling = trio.Lock(), trio.Lock()
+        self._deciding = trio.Lock()
+        self._reconciling = trio.Lock()
         self._exchange.on_new({Act.OPT_IN}, self._apply_new)
         self.worker = Worker("consents", self.catch_up, LOOK_S)
 
@@ -85,27 +87,29 @@ class Consents(Component):
 
     def _first(self, person: Iterable[PatientId]) -> Consent | None:
         for wanted in dict.fromkeys(map(self._resolver.shortened, person)):
-            for each in read_consents(self._table.select, wanted.number):
-                if each.patient == wanted and not self._has_ended_with_merge(each):
-                    return each
+            for consent in read_consents(self._table.select, wanted.number):
+                if consent.patient == wanted and not self._has_ended_with_merge(consent):
+                    return consent
         return None
 
     def _has_ended_with_merge(self, consent: Consent) -> bool:
         merges = self._resolver.identifications(consent.patient)
-        return any(consent.at_us <= each.at_us for each in merges)
+        return any(consent.at_us <= merge.at_us for merge in merges)
 
     def lacking(self) -> Collection[str]:
         """This clinic's studies that need a consent and have none, including later arrivals."""
         if not self.is_required:
             return ()
-        links, basis = self._links.all(), self._resolver.ownership_state()
+        links = self._links.all()
+        basis = self._resolver.ownership_state()
         if basis != self._basis or links is not self._linked:
             with self._lock:
                 numbers = _numbers({*links} ^ {*self._linked})
                 if basis != self._basis or "" in numbers:  # a study without a Patient ID
                     self._lacks.clear()
                 self._changed.extend(numbers)
-                self._basis, self._linked = basis, links
+                self._basis = basis
+                self._linked = links
         return OwnStudiesWhere(self._context.archive, self._is_lacking)
 
     def _is_lacking(self, study_uid: str) -> bool:
@@ -138,9 +142,9 @@ class Consents(Component):
         """The studies whose consent can depend on these Patient IDs, of any issuer."""
         if not numbers:
             return ()
-        ids = {PatientId(each, "") for each in numbers if each}
-        linked = (each for link in self._links.all() for each in (link.first, link.second))
-        return self._resolver.of(ids.union(e for e in linked if e.number in numbers)).studies
+        ids = {PatientId(number, "") for number in numbers if number}
+        linked = (end for link in self._links.all() for end in (link.first, link.second))
+        return self._resolver.of(ids.union(end for end in linked if end.number in numbers)).studies
 
     async def problems(self) -> tuple[Problem, ...]:
         if not self.is_required:
@@ -168,9 +172,10 @@ class Consents(Component):
         if any_case:
             patient = await self._resolver.as_stored(patient)
         async with self._deciding:
-            for each in await self._withdrawals(patient):
-                await self._restrictions.lift(str(each))
-            by, at_us = acting_user().name, self._context.clock.wall()
+            for withdrawn_id in await self._withdrawals(patient):
+                await self._restrictions.lift(str(withdrawn_id))
+            by = acting_user().name
+            at_us = self._context.clock.wall()
             await self._add([Consent(self._resolver.shortened(patient), by, at_us, day)])
         self._audit.note(Event.CHANGED, patient=patient, detail=f"consent of {day} recorded")
         return await self.view(patient)
@@ -190,13 +195,13 @@ class Consents(Component):
         Raises `LocalFault` if an administrator has restricted the patient.
         """
         entries = await self._restrictions.covering(patient)
-        for each in entries:
-            if not each.is_withdrawal:
+        for entry in entries:
+            if not entry.is_withdrawal:
                 raise LocalFault(
                     "The patient is restricted to this clinic.",
                     "An administrator can lift that: `meshpacs restrict {patient} --off`.",
-                ).format(patient=each.patient)
-        return [each.patient for each in entries]
+                ).format(patient=entry.patient)
+        return [entry.patient for entry in entries]
 
     async def withdraw(self, patient_id: str) -> RestrictionView:
         """Restrict a patient, even without a recorded consent: it may have been lost."""
@@ -213,15 +218,15 @@ class Consents(Component):
         """Take over the consents of this clinic's old home, unless a patient has objected here."""
         await trio.to_thread.run_sync(lambda: self._table.set_fact(ISSUERS, issuers, add=True))
         objected = self.objected()
-        await self._add([each for each in consents if each.patient.number not in objected])
+        await self._add([consent for consent in consents if consent.patient.number not in objected])
 
     def objected(self) -> set[str]:
         """The Patient IDs that are or were restricted."""
         now = self._table.objections[Purpose.CARE]
-        return {each.patient.number for each in (*now.patients, *now.ended)}
+        return {entry.patient.number for entry in (*now.patients, *now.ended)}
 
     async def _add(self, consents: Sequence[Consent]) -> None:
-        numbers = {each.patient.number for each in consents}
+        numbers = {consent.patient.number for consent in consents}
         studies = await self._context.executor.read(self._studies_with, numbers)
         await self._tell_replication(studies)  # in case of a crash after the next line
         await trio.to_thread.run_sync(self._table.set_consents, consents)
@@ -230,7 +235,7 @@ class Consents(Component):
     async def all(self) -> list[Consent]:
         def read() -> list[Consent]:
             recorded = read_consents(self._table.select)
-            return [each for each in recorded if not self._has_ended_with_merge(each)]
+            return [consent for consent in recorded if not self._has_ended_with_merge(consent)]
 
         return await trio.to_thread.run_sync(read)
 
@@ -243,17 +248,22 @@ class Consents(Component):
 
         def read() -> ConsentView:
             full = self._resolver.with_issuer(patient, self._context.node)
-            studies, lacking = self._resolver.of([full]).by_present_id, self.lacking()
+            studies = self._resolver.of([full]).by_present_id
+            lacking = self.lacking()
             others = self._resolver.owned([patient.number])
-            namesakes = {e.patient for e in others if e.study_uid not in studies and not e.former}
+            namesakes = {
+                study.patient
+                for study in others
+                if study.study_uid not in studies and not study.former
+            }
             return ConsentView(
                 patient,
                 None if objections else self.of(patient),
                 self.is_required,
-                any(not each.is_withdrawal for each in objections),
+                any(not objection.is_withdrawal for objection in objections),
                 self._context.archive.patient_names(studies),
                 sum(uid not in lacking for uid in studies),
-                tuple(sorted(str(each) for each in namesakes if not self.of(each))),
+                tuple(sorted(str(namesake) for namesake in namesakes if not self.of(namesake))),
             )
 
         return await self._context.executor.read(read)
@@ -265,17 +275,20 @@ class Consents(Component):
         return self._context.config.config.readers_consent == "opt-in"
 
     def _open_notes(self) -> list[SignedNote]:
-        notes, is_ours = self._store.table.notes, self._resolver.is_this_clinic
+        notes = self._store.table.notes
+        is_ours = self._resolver.is_this_clinic
         return [
-            each
-            for each in notes.all(Act.OPT_IN)
-            if is_ours(each.note.by)
-            and not any(is_ours(end.note.by) for end in notes.about(each.digest, Act.END))
+            signed
+            for signed in notes.all(Act.OPT_IN)
+            if is_ours(signed.note.by)
+            and not any(is_ours(end.note.by) for end in notes.about(signed.digest, Act.END))
         ]
 
     def _unknown_notes(self) -> set[str]:
         """The notes that show the setting to be older than this clinic's choice of opt-in."""
-        return {each.digest.hex() for each in self._open_notes()} - self._table.fact(KNOWN_NOTES)
+        return {signed.digest.hex() for signed in self._open_notes()} - self._table.fact(
+            KNOWN_NOTES
+        )
 
     async def _apply_new(self) -> None:
         with logged("consents_not_updated"):
@@ -283,7 +296,9 @@ class Consents(Component):
 
     async def catch_up(self) -> None:
         """Reconcile the setting with its note, and tell replication what has changed."""
-        context, table, run = self._context, self._table, trio.to_thread.run_sync
+        context = self._context
+        table = self._table
+        run = trio.to_thread.run_sync
         async with self._reconciling:
             if self._is_set and not self._open_notes():
                 await self._store.write(Act.OPT_IN, Digest(context.node))
@@ -294,13 +309,13 @@ class Consents(Component):
                     context.config.reload()
                     log.warning("opt_in_restored")
                 await run(table.set_fact, KNOWN_NOTES, table.fact(KNOWN_NOTES) | unknown)
-            for each in () if (is_required := self.is_required) else self._open_notes():
-                await self._store.write(Act.END, each.digest)
+            for signed in () if (is_required := self.is_required) else self._open_notes():
+                await self._store.write(Act.END, signed.digest)
                 self._exchange.contact()
             if is_required != bool(table.fact(OPT_IN)):  # even after the loss of the table
                 uids = await context.executor.read(context.archive.study_uids)
                 await context.executor.write(context.archive.note_changed, uids)
-                await run(table.set_fact, OPT_IN, ["on"] * is_required)
+                await run(table.set_fact, OPT_IN, ["on"] if is_required else [])
             if is_required and (links := self._links.all()) is not self._told_links:
                 numbers = _numbers({*links} ^ {*(self._told_links or ())})
                 studies = await context.executor.read(self._studies_with, numbers)
@@ -313,4 +328,4 @@ class Consents(Component):
 
 
 def _numbers(links: Iterable[PatientLink]) -> set[str]:
-    return {each.number for link in links for each in (link.first, link.second)}
+    return {end.number for link in links for end in (link.first, link.second)}

@@ -54,7 +54,8 @@ class CopySearch(Component):
         Raises:
             Unavailable: the mesh could not be asked.
         """
-        context, found = self._context, FoundCopies()
+        context = self._context
+        found = FoundCopies()
         held: dict[NodeId, dict[str, PatientId]] = {}
         for tag, values in ((PATIENT_ID, numbers), (STUDY_INSTANCE_UID, study_uids)):
             for at in range(0, len(values), AT_ONCE):
@@ -79,7 +80,8 @@ class CopySearch(Component):
     async def _ask(
         self, held: Mapping[NodeId, Mapping[str, PatientId]], found: FoundCopies, link: Link
     ) -> None:
-        client, patients = BulkClient(link), held[link.peer]
+        client = BulkClient(link)
+        patients = held[link.peer]
         for at in range(0, len(patients), AT_ONCE):
             uids = [*patients][at : at + AT_ONCE]
             for uid, received in zip(uids, await client.manifests(uids), strict=True):
@@ -96,10 +98,15 @@ class CopySearch(Component):
         """
         manifests = self._manifests.check(uid, received, holder).manifests
         origins = {
-            *(share.origin for each in manifests for share in shares(each) if share.entries),
+            *(
+                share.origin
+                for manifest in manifests
+                for share in shares(manifest)
+                if share.entries
+            ),
             *self._ownership.origins(uid),
         }
         if any(map(self._ownership.is_ours, origins)):
-            others = [each for each in received.signed if not self._manifests.is_own(each)]
+            others = [signed for signed in received.signed if not self._manifests.is_own(signed)]
             self._manifests.keep(uid, [others])
         return origins

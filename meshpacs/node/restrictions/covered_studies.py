@@ -71,7 +71,8 @@ class CoveredStudies(Component):
     def read(self) -> Coverage:
         """The present coverage. For worker threads."""
         with self._lock:
-            now, state = self._table.objections[self._purpose], self._notes_state()
+            now = self._table.objections[self._purpose]
+            state = self._notes_state()
             if self._notes[0] != state:
                 self._notes = state, list(self._open_notes())
             if not now.patients and not self._notes[1]:
@@ -85,12 +86,13 @@ class CoveredStudies(Component):
             return self._coverage[1]
 
     def _compute(self, now: ObjectionList) -> Coverage:
-        patients = [each.patient for each in now.patients]
+        patients = [entry.patient for entry in now.patients]
         found = self._resolver.of(patients, self._is_released, have_objected=True)
-        found.notes, lifted = list(self._noted()), now.lifted
-        for each in found.notes:
-            if each.signed.note.by != self._context.node or each.patient not in lifted:
-                found.add_study(each.study_uid, each.patient)
+        found.notes = list(self._noted())
+        lifted = now.lifted
+        for noted in found.notes:
+            if noted.signed.note.by != self._context.node or noted.patient not in lifted:
+                found.add_study(noted.study_uid, noted.patient)
         self._add_unclaimed(found)
         return found
 
@@ -100,12 +102,13 @@ class CoveredStudies(Component):
         One that turns out to be this clinic's is covered, even if it has lost its Patient ID by
         a correction, or because a forgotten owner had corrected it.
         """
-        archive, node = self._context.archive, self._context.node
+        archive = self._context.archive
+        node = self._context.node
         is_open = archive.lacks_manifests()
-        for each in archive.patient_studies(found.ids if is_open else ()):
-            patients = found.covering(self._resolver.with_issuer(each.patient, node))
-            if patients and not each.origins and each.study_uid not in found.studies:
-                self._were_unclaimed[each.study_uid] = patients[0]
+        for study in archive.patient_studies(found.ids if is_open else ()):
+            patients = found.covering(self._resolver.with_issuer(study.patient, node))
+            if patients and not study.origins and study.study_uid not in found.studies:
+                self._were_unclaimed[study.study_uid] = patients[0]
         for uid, patient in self._were_unclaimed.items():
             if not found.numbers(patient) or self._is_released(uid):
                 continue
@@ -118,35 +121,37 @@ class CoveredStudies(Component):
         notes = self._store.table.notes
         return any(
             end.note.reason == RELEASED and self._ownership.is_ours(end.note.by)
-            for each in notes.about(self._store.digest(study_uid), self._act)
-            for end in notes.about(each.digest, Act.END)
+            for signed in notes.about(self._store.digest(study_uid), self._act)
+            for end in notes.about(signed.digest, Act.END)
         )
 
     # ------------------------------------------------------------ by note
 
     def _open_notes(self) -> Iterator[SignedNote]:
         """The open notes of this node and of former members."""
-        for each in self._store.table.notes.all(self._act):
-            by = NodeId(each.note.by)
-            if (by == self._context.node or self._ownership.has_left(by)) and self.is_open(each):
-                yield each
+        for signed in self._store.table.notes.all(self._act):
+            by = NodeId(signed.note.by)
+            if (by == self._context.node or self._ownership.has_left(by)) and self.is_open(signed):
+                yield signed
 
     def is_open(self, signed: SignedNote) -> bool:
         """Whether a note is still open. This node's `end` counts here, even if nowhere else."""
-        notes, node = self._store.table.notes, self._context.node
+        notes = self._store.table.notes
+        node = self._context.node
         ends = notes.about(signed.digest, Act.END)
         return not notes.ends(signed) and not any(end.note.by == node for end in ends)
 
     def unseen(self) -> int:
         """Count the inherited covered studies that this node has never had. Call `read` first."""
-        node, notes = self._context.node, (each.note for each in self._notes[1])
+        node = self._context.node
+        notes = (signed.note for signed in self._notes[1])
         inherited = {n.about for n in notes if n.by != node and self._ownership.is_ours(n.by)}
         return len(inherited.difference(self._uids.copy()))
 
     def _find_uids(self, transaction: int) -> None:
         """Search the archive for the UIDs of noted studies, which a restore or import brings."""
         archive = self._context.archive
-        unknown = {each.note.about for each in self._notes[1]}.difference(self._uids.copy())
+        unknown = {signed.note.about for signed in self._notes[1]}.difference(self._uids.copy())
         sought_in, sought, since = self._sought
         if unknown:
             is_same = sought_in is archive and unknown.issubset(sought)
@@ -156,13 +161,13 @@ class CoveredStudies(Component):
         self._sought = archive, unknown, transaction
 
     def _noted(self) -> Iterator[NotedStudy]:
-        for each in self._notes[1]:
-            uid = self._uids.get(each.note.about)
-            if uid and (self._ownership.is_ours(each.note.by) or self._ownership.owns(uid)):
-                if each.digest not in self._patients:
-                    self._patients[each.digest] = self._unsealed(uid, each)
-                if patient := self._patients[each.digest]:
-                    yield NotedStudy(uid, each, patient)
+        for signed in self._notes[1]:
+            uid = self._uids.get(signed.note.about)
+            if uid and (self._ownership.is_ours(signed.note.by) or self._ownership.owns(uid)):
+                if signed.digest not in self._patients:
+                    self._patients[signed.digest] = self._unsealed(uid, signed)
+                if patient := self._patients[signed.digest]:
+                    yield NotedStudy(uid, signed, patient)
 
     def _unsealed(self, study_uid: str, signed: SignedNote) -> PatientId | None:
         """Decrypt the Patient ID in a note about a study; None if it cannot be read.
@@ -175,7 +180,8 @@ class CoveredStudies(Component):
             patient = msgspec.json.decode(content, type=PatientId)
         except msgspec.DecodeError:
             return None
-        context, signer = self._context, NodeId(signed.note.by)
+        context = self._context
+        signer = NodeId(signed.note.by)
         theirs = self._resolver.with_issuer(patient, signer)
         if context.config.config.issuer in ("", theirs.issuer):
             return patient

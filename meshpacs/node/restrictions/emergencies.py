@@ -117,7 +117,8 @@ class Emergencies(Component):
                 "Emergency access needs a reason.",
                 "Write a few words, up to {characters} characters.",
             ).format(characters=REASON_CHARACTERS)
-        requests, user = [*filter(None, map(request_for, queries))], acting_user().name
+        requests = [*filter(None, map(request_for, queries))]
+        user = acting_user().name
         if not requests and any(map(is_about_unidentified, queries)):
             raise LocalFault(
                 "Nothing was opened, because many unidentified patients share this name.",
@@ -131,14 +132,17 @@ class Emergencies(Component):
                 "number or Study Instance UID.",
             )
         self._sought_until_s = trio.current_time() + SOUGHT_S
-        for each in requests:
-            await self._grant(self._context.node, each, user, reason)
-        messages = [DeclareEmergency(each, reason, user) for each in requests]
-        nodes, ask = self._context.other_archives(), partial(_ask, messages)
+        for query in requests:
+            await self._grant(self._context.node, query, user, reason)
+        messages = [DeclareEmergency(query, reason, user) for query in requests]
+        nodes = self._context.other_archives()
+        ask = partial(_ask, messages)
         found = await ask_members(
             self._context.connections, nodes, ask, ANSWER_S, "emergency_unheard"
         )
-        answers = [each for answer in found.values() if isinstance(answer, list) for each in answer]
+        answers = [
+            study for answer in found.values() if isinstance(answer, list) for study in answer
+        ]
         studies = {uid: None for answer in answers for uid in answer.studies}
         until_s = self._store.now_s + OPEN_S
         if studies:
@@ -160,9 +164,10 @@ class Emergencies(Component):
         await self._access.open_in_emergency(node, named_in(request), uid, user, reason)
 
     async def _remove_borrowed(self) -> None:
-        borrowed, now_s = self._restrictions.borrowed(), self._store.now_s
-        ended = [each for each in borrowed if self._is_lifted(each.study_uid)]
-        over = [each.study_uid for each in borrowed if each.until_s <= now_s and each not in ended]
+        borrowed = self._restrictions.borrowed()
+        now_s = self._store.now_s
+        ended = [loan for loan in borrowed if self._is_lifted(loan.study_uid)]
+        over = [loan.study_uid for loan in borrowed if loan.until_s <= now_s and loan not in ended]
         if over:
             await (
                 self._erasures.erased_copies.apply()
@@ -170,11 +175,11 @@ class Emergencies(Component):
             archive = self._context.archive
             gone = await self._context.executor.read(archive.absent_studies, over)
             removed = {*gone, *(uid for uid in over if not self._erasures.is_restricted(uid))}
-            ended += [each for each in borrowed if each.study_uid in removed]
+            ended += [loan for loan in borrowed if loan.study_uid in removed]
         if ended:
             await self._restrictions.change(
                 lambda now: replace(
-                    now, borrowed=tuple(each for each in now.borrowed if each not in ended)
+                    now, borrowed=tuple(loan for loan in now.borrowed if loan not in ended)
                 )
             )
 
@@ -182,7 +187,9 @@ class Emergencies(Component):
         """Whether the study was restricted, and is not any more."""
         notes = self._store.table.notes
         restricting = notes.about(self._store.digest(study_uid), Act.RESTRICT)
-        return bool(restricting) and all(notes.ended_s(each) is not None for each in restricting)
+        return bool(restricting) and all(
+            notes.ended_s(signed) is not None for signed in restricting
+        )
 
     # ------------------------------------------------------------ another clinic has one
 
@@ -197,7 +204,8 @@ class Emergencies(Component):
         if not reason or len(reason) > REASON_CHARACTERS:
             raise PeerFault("A request for emergency access has no reason.")
         await self._gate.withheld(OtherMember(node))
-        query, limits = message.query, self._access.lists.limits(node)
+        query = message.query
+        limits = self._access.lists.limits(node)
         is_limited = limits is not None and self._context.node not in limits.open_origins
         if not identifies(query, is_limited=is_limited):
             return EmergencyAccess((), unclear=True)
@@ -215,7 +223,8 @@ class Emergencies(Component):
         if not patients:
             return EmergencyAccess(())
         clinic = self._context.names().get(node, short(node))
-        user, until_s = message.user.strip()[:64] or clinic, self._store.now_s + OPEN_S
+        user = message.user.strip()[:64] or clinic
+        until_s = self._store.now_s + OPEN_S
         opened = tuple(OpenedPatient(patient, node, user, until_s) for patient in patients)
         await self._restrictions.change(lambda now: _open(now, opened, self._store.now_s))
         studies = tuple(uid for uid in restricted if restricted[uid] in patients)
@@ -239,12 +248,13 @@ class Emergencies(Component):
         return (*self._opened(), *await self._restrictions.problems())
 
     def _opened(self) -> Iterator[Problem]:
-        names, now_s = self._context.names(), self._store.now_s
+        names = self._context.names()
+        now_s = self._store.now_s
         until: dict[tuple[str, str], int] = {}
-        for each in self._restrictions.opened():
-            if now_s < each.until_s:
-                who = each.user, names.get(NodeId(each.node), short(NodeId(each.node)))
-                until[who] = max(until.get(who, 0), each.until_s)
+        for opening in self._restrictions.opened():
+            if now_s < opening.until_s:
+                who = opening.user, names.get(NodeId(opening.node), short(NodeId(opening.node)))
+                until[who] = max(until.get(who, 0), opening.until_s)
         for (user, clinic), until_s in until.items():
             person = (
                 clinic if user == clinic else phrase("{user} at {clinic}", user=user, clinic=clinic)
@@ -269,17 +279,17 @@ async def _ask(messages: Sequence[DeclareEmergency], link: Link) -> list[Emergen
 
 
 def _borrow(now: OpenEmergencies, studies: Collection[str], until_s: int) -> OpenEmergencies:
-    others = tuple(each for each in now.borrowed if each.study_uid not in studies)
+    others = tuple(loan for loan in now.borrowed if loan.study_uid not in studies)
     added = tuple(BorrowedStudy(uid, until_s) for uid in studies)
     return replace(now, borrowed=(*others, *added))
 
 
 def _open(now: OpenEmergencies, opened: tuple[OpenedPatient, ...], now_s: int) -> OpenEmergencies:
     """Add the newly opened entries, and drop expired ones."""
-    added = {(each.node, each.patient) for each in opened}
+    added = {(opening.node, opening.patient) for opening in opened}
     others = tuple(
-        each
-        for each in now.opened
-        if now_s < each.until_s and (each.node, each.patient) not in added
+        opening
+        for opening in now.opened
+        if now_s < opening.until_s and (opening.node, opening.patient) not in added
     )
     return replace(now, opened=(*others, *opened))

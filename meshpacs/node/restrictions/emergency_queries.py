@@ -44,7 +44,8 @@ def _as_stored(typed: str) -> Iterator[str]:
         yield spelling
         words = spelling.split()
         for at in range(1, len(words)):
-            first, second = " ".join(words[:at]), " ".join(words[at:])
+            first = " ".join(words[:at])
+            second = " ".join(words[at:])
             yield from (f"{first}^{second}", f"{second}^{first}")
 
 
@@ -82,7 +83,8 @@ def candidates_of(request: Query) -> Query:
 
 def is_meant(request: Query, record: Record) -> bool:
     """Whether a candidate has the whole name of the request, if that has one."""
-    stored, names = first_text(record, PATIENT_NAME), exact_values(request, PATIENT_NAME)
+    stored = first_text(record, PATIENT_NAME)
+    names = exact_values(request, PATIENT_NAME)
     return not names or any(
         are_same_name(name, stored) or is_covered(stored, whole_names(name)) for name in names
     )

@@ -41,7 +41,7 @@ def move_decisions(home: Home, table: DecisionTable, emergencies: EmergencyFile)
         Damaged: the restrictions or the unreleased studies cannot be read.
     """
     if (former := read_former(home.restrictions_file)) != FormerList():
-        lifted = [Objection(each, "", 0) for each in former.lifted]
+        lifted = [Objection(patient, "", 0) for patient in former.lifted]
         table.change(Purpose.CARE, lambda now: now.ending(lifted).adding(former.patients))
         table.set_fact(f"searched for {Purpose.CARE}", former.searched)
         emergencies.write(emergencies.now)

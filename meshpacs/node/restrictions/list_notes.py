@@ -34,7 +34,8 @@ class ListNotes(Component):
     _is_this_clinic: Callable[[bytes], bool]
 
     def __post_init__(self) -> None:
-        self._store, self._lock = self._exchange.store, trio.Lock()
+        self._store = self._exchange.store
+        self._lock = trio.Lock()
         self.worker = Worker("list_notes", self._update, UNTIL_WOKEN)
         self._exchange.on_new({Act.LIST, Act.HANDOVER}, self._wake)
 
@@ -53,24 +54,30 @@ class ListNotes(Component):
                 await self._reconcile(field)
 
     async def _reconcile(self, field: str) -> None:
-        key, run = SETTINGS[field].key, trio.to_thread.run_sync
+        key = SETTINGS[field].key
+        run = trio.to_thread.run_sync
         versions = self._versions(field, self._context.node.__eq__)
-        newest, applied = max(versions), self._applied(key)
+        newest = max(versions)
+        applied = self._applied(key)
         if newest > applied:
-            entries, present = versions[newest], self._entries(field)
+            entries = versions[newest]
+            present = self._entries(field)
             if present != versions.get(applied):  # it was changed here, too
                 entries = _stricter(field, entries, present)
             await self._take_over(field, entries, key, newest)
-        former, fact = self._versions(field, self._is_former_node), f"{key} of a former node"
+        former = self._versions(field, self._is_former_node)
+        fact = f"{key} of a former node"
         if (last := max(former)) > self._applied(fact):
             entries = _stricter(field, former[last], self._entries(field))
             await self._take_over(field, entries, fact, last)
         if (present := self._entries(field)) != versions[newest]:
-            number, listed = max(self._store.now_s, newest + 1, applied + 1), sorted(present)
+            number = max(self._store.now_s, newest + 1, applied + 1)
+            listed = sorted(present)
             await run(self._table.set_fact, key, [str(number)])  # a crash may leave half a list
             for at in range(0, len(listed) or 1, NOTE_ENTRIES):
                 part = "\n".join(listed[at : at + NOTE_ENTRIES]).encode()
-                about, sealed = self._store.digest(key), self._store.seal(key, part)
+                about = self._store.digest(key)
+                sealed = self._store.seal(key, part)
                 await self._store.write(Act.LIST, about, number=number, sealed=sealed)
             self._exchange.contact()
 
@@ -82,7 +89,9 @@ class ListNotes(Component):
 
     async def _take_over(self, field: str, entries: set[str], fact: str, version: int) -> None:
         """Write a list into the settings, and store the version from which it comes."""
-        context, key, run = self._context, SETTINGS[field].key, trio.to_thread.run_sync
+        context = self._context
+        key = SETTINGS[field].key
+        run = trio.to_thread.run_sync
         if entries != self._entries(field):
             await run(change_settings, context.home.config, {key: tuple(sorted(entries))})
             context.config.reload()
@@ -91,14 +100,15 @@ class ListNotes(Component):
 
     def _entries(self, field: str) -> set[str]:
         typed = getattr(self._context.config.config, field)
-        return {" ".join(each.split())[:MAX_NAME_CHARACTERS].strip() for each in typed} - {""}
+        return {" ".join(name.split())[:MAX_NAME_CHARACTERS].strip() for name in typed} - {""}
 
     def _versions(self, field: str, is_signer: Callable[[bytes], bool]) -> dict[int, set[str]]:
-        key, found = SETTINGS[field].key, {0: {*getattr(DEFAULTS, field)}}
-        for each in self._store.table.notes.about(self._store.digest(key), Act.LIST):
-            if is_signer(each.note.by):
-                part = self._store.unseal(key, each.note.sealed) or b""
-                found.setdefault(each.note.number, set()).update(part.decode().splitlines())
+        key = SETTINGS[field].key
+        found = {0: {*getattr(DEFAULTS, field)}}
+        for signed in self._store.table.notes.about(self._store.digest(key), Act.LIST):
+            if is_signer(signed.note.by):
+                part = self._store.unseal(key, signed.note.sealed) or b""
+                found.setdefault(signed.note.number, set()).update(part.decode().splitlines())
         return found
 
 

@@ -69,7 +69,8 @@ class Objections(Component):
     _copy_search: CopySearch
 
     def __post_init__(self) -> None:
-        context, act = self._context, self.STUDY_ACT
+        context = self._context
+        act = self.STUDY_ACT
         self._store = store = self._exchange.store
         self._studies = CoveredStudies(
             context, self._table, store, self._ownership, self.resolver, self.PURPOSE, act
@@ -115,18 +116,19 @@ class Objections(Component):
         """The objections that cover a Patient ID, which is this clinic's if it has no issuer."""
         patient_id = self.resolver.with_issuer(patient_id, self._context.node)
         patients = (await self.coverage()).covering(patient_id)
-        return [each for each in self.entries() if each.patient in patients] if patients else []
+        return [entry for entry in self.entries() if entry.patient in patients] if patients else []
 
     # ------------------------------------------------------------ changes
 
     async def add(self, patients: Collection[PatientId], *, is_withdrawal: bool = False) -> None:
         """Enter objections, and sign their notes. A worker searches for further copies."""
         async with self._publishing:
-            by, at_us = acting_user().name, self._patient_notes.new_time()
-            entries = [Objection(each, by, at_us, is_withdrawal) for each in sorted(patients)]
+            by = acting_user().name
+            at_us = self._patient_notes.new_time()
+            entries = [Objection(patient, by, at_us, is_withdrawal) for patient in sorted(patients)]
             await self._change(lambda now: now.adding(entries))
-            for each in entries:
-                self._audit.note(Event.CHANGED, patient=each.patient, detail=self.AUDITED)
+            for entry in entries:
+                self._audit.note(Event.CHANGED, patient=entry.patient, detail=self.AUDITED)
             await self._publish()
 
     async def search(self, patient: PatientId, study_uids: Collection[str] = ()) -> FoundCopies:
@@ -144,14 +146,18 @@ class Objections(Component):
         Former members' notes and the patient's note are ended before the table changes. In the
         other order, a crash in between would let `_publish` enter the objection again.
         """
-        for each in coverage.notes:
-            if each.patient == patient and each.signed.note.by != self._context.node:
-                await self._store.write(Act.END, each.signed.digest)
+        for noted in coverage.notes:
+            if noted.patient == patient and noted.signed.note.by != self._context.node:
+                await self._store.write(Act.END, noted.signed.digest)
         await self._patient_notes.end(patient)
         searched = self._table.fact(self._searched) - coverage.numbers(patient)
         await trio.to_thread.run_sync(self._table.set_fact, self._searched, searched)
-        await self._change(lambda now: now.ending(e for e in now.patients if e.patient == patient))
-        await self._note_changed([u for u, each in coverage.patients.items() if patient in each])
+        await self._change(
+            lambda now: now.ending(entry for entry in now.patients if entry.patient == patient)
+        )
+        await self._note_changed(
+            [u for u, patients in coverage.patients.items() if patient in patients]
+        )
         await self._publish(lifting=patient)
 
     async def _release(self, patient: PatientId) -> set[str]:
@@ -159,14 +165,14 @@ class Objections(Component):
         coverage = await self.coverage()
         owned = await self._context.executor.read(lambda: self.resolver.owned([patient.number]))
         studies = {
-            each.study_uid
-            for each in owned
-            if not each.former and patient.issuer in ("", each.patient.issuer)
-            if each.study_uid in coverage.studies and each.study_uid not in coverage.by_present_id
+            study.study_uid
+            for study in owned
+            if not study.former and patient.issuer in ("", study.patient.issuer)
+            if study.study_uid in coverage.studies and study.study_uid not in coverage.by_present_id
         }
-        for each in coverage.notes:
-            if each.study_uid in studies:
-                await self._store.write(Act.END, each.signed.digest, reason=RELEASED)
+        for noted in coverage.notes:
+            if noted.study_uid in studies:
+                await self._store.write(Act.END, noted.signed.digest, reason=RELEASED)
         self._studies.refresh({})
         await self._note_changed(studies)
         return studies
@@ -209,9 +215,10 @@ class Objections(Component):
 
         Each step follows from the table and the notes, so a later call completes a crashed one.
         """
-        store, node = self._store, self._context.node
+        store = self._store
+        node = self._context.node
         await trio.to_thread.run_sync(self._apply_patient_notes)
-        noted = (each.note.about for each in store.table.notes.all(self.STUDY_ACT))
+        noted = (signed.note.about for signed in store.table.notes.all(self.STUDY_ACT))
         named = await store.call(store.table.study_uids, noted)
         self._studies.refresh(named)
         await self._object_again(await self.coverage())
@@ -219,20 +226,26 @@ class Objections(Component):
             return  # its successor decides
         if await self._patient_notes.sign(self.entries()):
             self._exchange.contact()
-        coverage, lifted = await self.coverage(), self._now.lifted
-        own = [each for each in coverage.notes if each.signed.note.by == node]
-        for each in own:
-            if each.signed.note.about not in named:
-                await store.name_study(each.study_uid)
+        coverage = await self.coverage()
+        lifted = self._now.lifted
+        own = [noted for noted in coverage.notes if noted.signed.note.by == node]
+        for own_note in own:
+            if own_note.signed.note.about not in named:
+                await store.name_study(own_note.study_uid)
         is_current = self._exchange.is_current
-        over = [e for e in own if e.patient in lifted and (is_current or e.patient == lifting)]
-        wanted, archive = dict(coverage.studies), self._context.archive
+        over = [
+            noted
+            for noted in own
+            if noted.patient in lifted and (is_current or noted.patient == lifting)
+        ]
+        wanted = dict(coverage.studies)
+        archive = self._context.archive
         if over:
-            uids = [each.study_uid for each in over]
+            uids = [noted.study_uid for noted in over]
             absent = await self._context.executor.read(archive.absent_studies, uids)
-            for each in (each for each in over if each.study_uid in absent):
-                for patient in coverage.covering(self.resolver.with_issuer(each.patient, node)):
-                    wanted.setdefault(each.study_uid, patient)  # another ID of this person
+            for own_note in (noted for noted in over if noted.study_uid in absent):
+                for patient in coverage.covering(self.resolver.with_issuer(own_note.patient, node)):
+                    wanted.setdefault(own_note.study_uid, patient)  # another ID of this person
         await self._sign(wanted, coverage)
         # After a restore these studies already have notes, but replication does not know it.
         if untold := wanted.keys() - self._told:
@@ -241,9 +254,9 @@ class Objections(Component):
         self._told = set(wanted)
         if over:
             # First, or a crash after ending the notes would leave replication uninformed.
-            await self._note_changed([each.study_uid for each in over])
-            for each in over:
-                await store.write(Act.END, each.signed.digest)
+            await self._note_changed([noted.study_uid for noted in over])
+            for own_note in over:
+                await store.write(Act.END, own_note.signed.digest)
             log.info("restrictions_ended", purpose=self.PURPOSE.value, studies=len(over))
             self._studies.refresh({})
             self._exchange.contact()
@@ -255,11 +268,12 @@ class Objections(Component):
 
     async def _sign(self, studies: Mapping[str, PatientId], coverage: Coverage) -> None:
         """Sign a note for each given study that has none. Needs `_publishing`."""
-        store, lifted = self._store, self._now.lifted
+        store = self._store
+        lifted = self._now.lifted
         signed = {
-            each.study_uid
-            for each in coverage.notes
-            if each.signed.note.by == self._context.node and each.patient not in lifted
+            noted.study_uid
+            for noted in coverage.notes
+            if noted.signed.note.by == self._context.node and noted.patient not in lifted
         }
         signed -= await self._outdated(signed)
         if not (added := [uid for uid in studies if uid not in signed]):
@@ -295,16 +309,19 @@ class Objections(Component):
 
         This happens if the notes are a former member's, or the table is from an older backup.
         """
-        context, now = self._context, self._now
-        known, lifted, added = {each.patient for each in now.patients}, now.lifted, []
-        for each in coverage.notes:
-            note = each.signed.note
-            if each.patient in known or (note.by == context.node and each.patient in lifted):
+        context = self._context
+        now = self._now
+        known = {entry.patient for entry in now.patients}
+        lifted = now.lifted
+        added = []
+        for noted in coverage.notes:
+            note = noted.signed.note
+            if noted.patient in known or (note.by == context.node and noted.patient in lifted):
                 continue
             is_own = note.by == context.node
             at_us = note.at_s * SECOND if is_own else self._patient_notes.new_time()
-            added.append(Objection(each.patient, context.name_of(note.by), at_us))
-            known.add(each.patient)
+            added.append(Objection(noted.patient, context.name_of(note.by), at_us))
+            known.add(noted.patient)
         if added:
             await self._change(lambda now: now.adding(added))
             log.warning(
@@ -343,13 +360,15 @@ class Objections(Component):
         """Search for copies under new Patient IDs, and at members that missed a search."""
         ids = (await self.coverage()).ids
         self._unheard = {number: nodes for number, nodes in self._unheard.items() if number in ids}
-        back, numbers = self._back(), ids.keys() - self._table.fact(self._searched)
+        back = self._back()
+        numbers = ids.keys() - self._table.fact(self._searched)
         if due := [number for number in numbers if back & self._unheard.get(number, back)]:
             await self._search(due)
 
     def _back(self) -> set[NodeId]:
         """The connected members, except those that recently failed to answer on their link."""
-        members, now_s = self._context.other_archives(), trio.current_time()
+        members = self._context.other_archives()
+        now_s = trio.current_time()
         return {
             link.peer
             for link in self._context.connections.links()

@@ -19,7 +19,8 @@ class OptOuts(Objections):
     """Begins and ends opt-outs, and knows those of other owners."""
 
     PURPOSE = Purpose.RESEARCH
-    STUDY_ACT, PATIENT_ACT = Act.OPT_OUT, Act.PATIENT_OPT_OUT
+    STUDY_ACT = Act.OPT_OUT
+    PATIENT_ACT = Act.PATIENT_OPT_OUT
     WORKERS = "opt_outs", "opted_out_copy_search"
     AUDITED = "opted out of research and teaching"
 
@@ -33,7 +34,7 @@ class OptOuts(Objections):
         meant = {wanted, *self.resolver.spellings(wanted)}
         async with self._publishing:
             await self._publish()
-            patients = [each.patient for each in self.entries() if each.patient in meant]
+            patients = [entry.patient for entry in self.entries() if entry.patient in meant]
             for patient in patients:
                 await self._end(patient, await self.coverage())
             if not await self._release(wanted) and not patients:
@@ -51,7 +52,8 @@ class OptOuts(Objections):
 
     def of_any_owner(self) -> Collection[str]:
         """The studies whose patients have opted out, here or at an owner. For worker threads."""
-        found, store = self.read(), self._store
+        found = self.read()
+        store = self._store
 
         def is_noted(study_uid: str) -> bool:
             notes = store.table.notes.about(store.digest(study_uid), Act.OPT_OUT)
@@ -66,14 +68,16 @@ class OptOuts(Objections):
 
         The latter run a release before 0.4.0.
         """
-        context, table = self._context, self._store.table
+        context = self._context
+        table = self._store.table
         if not study_uids:
             return (), ()
         noted = (table.notes.about(self._store.digest(uid), Act.OPT_OUT) for uid in study_uids)
-        signed_s = max(max(map(table.learnt_s, each), default=inf) for each in noted)
-        members, others = context.roster.members(), context.other_archives()
+        signed_s = max(max(map(table.learnt_s, notes), default=inf) for notes in noted)
+        members = context.roster.members()
+        others = context.other_archives()
         older = {n for n in others if not members[n].obeys_opt_outs}
-        waiting = {each for each in others if table.compared_s(each) < signed_s} - older
+        waiting = {node for node in others if table.compared_s(node) < signed_s} - older
         return (
             tuple(sorted(map(context.name_of, waiting))),
             tuple(sorted(map(context.name_of, older))),

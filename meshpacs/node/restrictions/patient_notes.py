@@ -38,18 +38,22 @@ class PatientNotes:
 
     def _read(self) -> list[tuple[SignedNote, Objection, bool]]:
         """Each note, its entry, and whether this node has ended it; a founder's end is ignored."""
-        notes, node, found = self._store.table.notes, self._context.node, []
-        for each in notes.all(self._act):
-            if each.note.by != node:
+        notes = self._store.table.notes
+        node = self._context.node
+        found = []
+        for signed in notes.all(self._act):
+            if signed.note.by != node:
                 continue
-            if each.digest not in self._entries:
-                content = unseal(self._key, "", each.note.sealed)
-                self._entries[each.digest] = None
+            if signed.digest not in self._entries:
+                content = unseal(self._key, "", signed.note.sealed)
+                self._entries[signed.digest] = None
                 if content:
-                    self._entries[each.digest] = msgspec.json.decode(content, type=Objection)
+                    self._entries[signed.digest] = msgspec.json.decode(content, type=Objection)
                     self._issuers.add(msgspec.json.decode(content).get("own_issuer", ""))
-            if entry := self._entries[each.digest]:
-                found.append((each, entry, any(end.note.by == node for end in notes.ends(each))))
+            if entry := self._entries[signed.digest]:
+                found.append(
+                    (signed, entry, any(end.note.by == node for end in notes.ends(signed)))
+                )
         return found
 
     def applied_to(self, now: ObjectionList) -> ObjectionList:
@@ -73,9 +77,10 @@ class PatientNotes:
 
     async def sign(self, entries: tuple[Objection, ...]) -> bool:
         """Sign a note for each entry that has none; return whether there was one."""
-        noted, signed = {entry for _, entry, _ in self._read()}, False
+        noted = {entry for _, entry, _ in self._read()}
+        signed = False
         own = {"own_issuer": self._context.config.config.issuer}
-        for entry in (each for each in entries if each not in noted):
+        for entry in (entry for entry in entries if entry not in noted):
             if self._act in OPT_OUTS and not self._store.can_sign(self._act):
                 break
             content = msgspec.json.encode(msgspec.to_builtins(entry) | own)
@@ -88,6 +93,6 @@ class PatientNotes:
 
     async def end(self, patient: PatientId) -> None:
         """End the notes about a patient."""
-        for each, entry, is_ended in self._read():
+        for signed, entry, is_ended in self._read():
             if entry.patient == patient and not is_ended:
-                await self._store.write(Act.END, each.digest)
+                await self._store.write(Act.END, signed.digest)

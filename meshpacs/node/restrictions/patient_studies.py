@@ -56,11 +56,13 @@ class Coverage(Mutable):
     def covering(self, patient_id: PatientId) -> list[PatientId]:
         """The given patients that cover a study with this Patient ID."""
         ids = self.ids.get(patient_id.number, ())
-        return [patient for each, patient in ids if each.issuer in ("", patient_id.issuer)]
+        return [
+            patient for covered_id, patient in ids if covered_id.issuer in ("", patient_id.issuer)
+        ]
 
     def numbers(self, patient: PatientId) -> set[str]:
         """A given Patient ID and those linked to it, without their issuers."""
-        return {n for n, ids in self.ids.items() if any(each == patient for _, each in ids)}
+        return {n for n, ids in self.ids.items() if any(other == patient for _, other in ids)}
 
     def add_id(self, patient_id: PatientId, patient: PatientId) -> None:
         if (patient_id, patient) not in (ids := self.ids.setdefault(patient_id.number, [])):
@@ -79,7 +81,8 @@ class StudiesWhere(Collection[str]):
         self, archive: Archive, test: Callable[[str], bool], among: Collection[str] | None = None
     ) -> None:
         """Iterating reads the whole archive, unless `among` has all studies that can pass."""
-        self._archive, self._test = archive, test
+        self._archive = archive
+        self._test = test
         self._among = among
 
     def __contains__(self, study_uid: object) -> bool:
@@ -114,7 +117,9 @@ class PatientStudies(Component):
     def ownership_state(self) -> object:
         """A value that changes when other studies or Patient IDs become this clinic's."""
         offers = self._store.table.notes.all(Act.HANDOVER)
-        inherited = [each.note.about for each in offers if self._ownership.is_ours(each.note.about)]
+        inherited = [
+            offer.note.about for offer in offers if self._ownership.is_ours(offer.note.about)
+        ]
         return self._context.archive, self._issuers(), inherited
 
     def state(self) -> object:
@@ -135,7 +140,8 @@ class PatientStudies(Component):
         return names.get(NodeId(node)) == names.get(own)
 
     def is_issued_here(self, patient_id: PatientId) -> bool:
-        issuer, node = patient_id.issuer, self._context.node
+        issuer = patient_id.issuer
+        node = self._context.node
         return not issuer or issuer in self._issuers() or is_default_issuer(issuer, node)
 
     def shortened(self, patient_id: PatientId) -> PatientId:
@@ -145,11 +151,15 @@ class PatientStudies(Component):
     def spellings(self, patient_id: PatientId) -> list[PatientId]:
         """A Patient ID with its issuer; one of this clinic with each issuer that it has had."""
         own = self._issuers() if self.is_issued_here(patient_id) else ()
-        return [replace(patient_id, issuer=e) for e in sorted({patient_id.issuer, *own} - {""})]
+        return [
+            replace(patient_id, issuer=issuer)
+            for issuer in sorted({patient_id.issuer, *own} - {""})
+        ]
 
     async def note_ordered(self, patient_id: PatientId) -> None:
         """Remember the issuer of an order durably, unless it is a clinic's."""
-        issuer, clinics = patient_id.issuer, self._context.issuers().values()
+        issuer = patient_id.issuer
+        clinics = self._context.issuers().values()
         if issuer not in clinics and not self.is_issued_here(patient_id):
             note = partial(self._table.set_fact, PRACTICE_ISSUERS, [issuer], add=True)
             await trio.to_thread.run_sync(note)
@@ -158,7 +168,9 @@ class PatientStudies(Component):
         """A Patient ID of this clinic or its practice software, with each issuer of either."""
         practice = self._table.fact(PRACTICE_ISSUERS)
         issuers = sorted((practice | self._issuers()) - {""}) if practice else []
-        return [replace(patient_id, issuer=e) for e in issuers if patient_id.issuer in issuers]
+        return [
+            replace(patient_id, issuer=issuer) for issuer in issuers if patient_id.issuer in issuers
+        ]
 
     def person(self, patient_id: PatientId, *, with_temporary: bool = False) -> list[PatientId]:
         """A Patient ID, and all other IDs of the same person.
@@ -170,12 +182,16 @@ class PatientStudies(Component):
         for known in found:
             for spelling in self.spellings(known):
                 linked = self._links.linked_ids(spelling, with_temporary=with_temporary)
-                found += [each for each in linked if each not in found]
+                found += [other for other in linked if other not in found]
         return found
 
     def identifications(self, temporary: PatientId) -> list[PatientLink]:
         """The merges of the unidentified patients who had this ID, with any of its issuers."""
-        return [e for each in self.spellings(temporary) for e in self._links.identifications(each)]
+        return [
+            link
+            for spelling in self.spellings(temporary)
+            for link in self._links.identifications(spelling)
+        ]
 
     def with_issuer(self, patient_id: PatientId, origin: NodeId) -> PatientId:
         """A Patient ID with the issuer of the node that has received it, if it names none."""
@@ -190,8 +206,14 @@ class PatientStudies(Component):
         """The Patient ID as the archive has it, if it was typed in another case."""
         cases = patient_id.number, patient_id.number.upper(), patient_id.number.lower()
         owned = await self._context.executor.read(self.owned, cases)
-        here = {e.patient.number for e in owned if patient_id.issuer in ("", e.patient.issuer)}
-        return next((replace(patient_id, number=e) for e in cases if e in here), patient_id)
+        here = {
+            study.patient.number
+            for study in owned
+            if patient_id.issuer in ("", study.patient.issuer)
+        }
+        return next(
+            (replace(patient_id, number=number) for number in cases if number in here), patient_id
+        )
 
     # ------------------------------------------------------------ studies
 
@@ -210,28 +232,36 @@ class PatientStudies(Component):
 
         def add_id(patient_id: PatientId, patient: PatientId) -> None:
             others = self._practice_spellings(patient_id) if have_objected else ()
-            for each in (patient_id, *others):
-                found.add_id(each, patient)
+            for spelling in (patient_id, *others):
+                found.add_id(spelling, patient)
 
         for patient in patients:
-            for each in (patient, *(self.spellings(patient) if patient.issuer else ())):
-                add_id(each, patient)
+            for spelling in (patient, *(self.spellings(patient) if patient.issuer else ())):
+                add_id(spelling, patient)
         numbers = set(found.ids)
         studies = list(self._studies(numbers, as_shown=have_objected))
         # Links have issuers. Another clinic's patient with this Patient ID is somebody else.
-        linking = {self.with_issuer(each, self._context.node) for each in patients}
-        linking |= {each.patient for each, is_own in studies if is_own}
-        for patient_id, covering in [(each, found.covering(each)) for each in sorted(linking)]:
-            known = patient_id, *(each.second for each in self.identifications(patient_id))
-            ids = [e for each in known for e in self.person(each, with_temporary=True)]
-            for each, patient in product(ids, covering):
-                if each.number != patient_id.number or each not in self.spellings(patient_id):
-                    add_id(each, patient)
-                for uid in self._links.linked_studies(each):
-                    linked = PatientStudy(uid, each, former=False, received=False, origins=())
+        linking = {self.with_issuer(patient, self._context.node) for patient in patients}
+        linking |= {study.patient for study, is_own in studies if is_own}
+        for patient_id, covering in [
+            (patient_id, found.covering(patient_id)) for patient_id in sorted(linking)
+        ]:
+            known = patient_id, *(link.second for link in self.identifications(patient_id))
+            ids = [
+                linked_id
+                for known_id in known
+                for linked_id in self.person(known_id, with_temporary=True)
+            ]
+            for linked_id, patient in product(ids, covering):
+                if linked_id.number != patient_id.number or linked_id not in self.spellings(
+                    patient_id
+                ):
+                    add_id(linked_id, patient)
+                for uid in self._links.linked_studies(linked_id):
+                    linked = PatientStudy(uid, linked_id, former=False, received=False, origins=())
                     studies.append((linked, self._ownership.owns(uid)))
         studies += self._studies(found.ids.keys() - numbers, as_shown=have_objected)
-        for study, is_own in sorted(studies, key=lambda each: each[0].former):
+        for study, is_own in sorted(studies, key=lambda pair: pair[0].former):
             if study.former and is_released(study.study_uid):
                 continue
             for patient in found.covering(study.patient):
@@ -252,13 +282,20 @@ class PatientStudies(Component):
         study = self._context.archive.study_patients([study_uid]).get(study_uid)
         if study is None or not (study.received or study.origins):
             return None
-        origins, people = self._ownership.our_origins(study_uid, study), []
+        origins = self._ownership.our_origins(study_uid, study)
+        people = []
         for patient in map(patient_in, study.records if origins else ()):
             ids = [self.with_issuer(patient.patient_id, origin) for origin in origins]
             if not patient.number:
                 linked = self._links.links_of(patient)
-                ids = [PatientId(e.number, e.issuer) for _, e in linked if e.number and e.issuer]
-            people.append([each for patient_id in ids for each in self.person(patient_id)])
+                ids = [
+                    PatientId(end.number, end.issuer)
+                    for _, end in linked
+                    if end.number and end.issuer
+                ]
+            people.append(
+                [linked_id for patient_id in ids for linked_id in self.person(patient_id)]
+            )
         return people
 
     def _studies(
@@ -272,4 +309,6 @@ class PatientStudies(Component):
             own = self._ownership.our_origins(study.study_uid, study)
             others = study.origins if not own or (as_shown and study.began_as_copy) else ()
             ids = {self.with_issuer(study.patient, origin) for origin in (*own, *others)}
-            yield from ((replace(study, patient=each), bool(own)) for each in sorted(ids))
+            yield from (
+                (replace(study, patient=patient_id), bool(own)) for patient_id in sorted(ids)
+            )

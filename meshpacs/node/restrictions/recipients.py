@@ -41,7 +41,8 @@ STAYS_INSIDE = (*OWNER_KEEPS, No.RESTRICTED_ELSEWHERE, No.CONFINED)
 
 BINDING: Mapping[type, tuple[No, ...]] = {
     gate.LocalUser: (),
-    gate.OtherMember: STAYS_INSIDE,  # but emergencies open `RESTRICTED`, questions `NO_CONSENT`
+    # For members, an emergency overrides `RESTRICTED`, and a question overrides `NO_CONSENT`.
+    gate.OtherMember: STAYS_INSIDE,
     gate.CopyHolder: STAYS_INSIDE,
     gate.LinkVisitor: STAYS_INSIDE,
     gate.CollectionReader: (No.OPTED_OUT, *STAYS_INSIDE),
@@ -70,7 +71,9 @@ class Recipients(Component):
             case No.CONFINED:
                 return self._confined.kept_from(to.node if isinstance(to, OtherMember) else None)
             case No.RESTRICTED_ELSEWHERE:
-                return care.unclaimed.union(e.study_uid for e in self._restrictions.borrowed())
+                return care.unclaimed.union(
+                    loan.study_uid for loan in self._restrictions.borrowed()
+                )
             case No.RESTRICTED:
                 node = to.node if isinstance(to, OtherMember) and not to.prefetch else None
                 if opened := self._restrictions.opened_to(node):
@@ -84,7 +87,7 @@ class Recipients(Component):
 
         def lacks(uid: str) -> bool:
             asked = self._grants.of_questions(to.node, uid)
-            return uid in lacking and not any(each.has_consent for each in asked)
+            return uid in lacking and not any(kind.has_consent for kind in asked)
 
         return OwnStudiesWhere(self._context.archive, lacks)
 
@@ -135,7 +138,9 @@ class Recipients(Component):
     def for_emergencies(self) -> dict[str, PatientId]:
         """The studies that emergency access can open, with their restricted patients."""
         closed = self.studies(No.UNRELEASED, No.NO_CONSENT, No.CONFINED)
-        return {u: each for u, each in self._restrictions.studies().items() if u not in closed}
+        return {
+            u: patients for u, patients in self._restrictions.studies().items() if u not in closed
+        }
 
     def check_deidentified_export(self, study_uids: Iterable[str]) -> None:
         """Raise `LocalFault` if this clinic's users may not export these studies for research."""
@@ -154,7 +159,8 @@ class Recipients(Component):
 
     async def not_asked_about(self, study_uid: str) -> NotAsked | None:
         """Why the node must not seek a study's priors by itself; None if it may."""
-        context, others = self._context, tuple(self._context.other_archives())
+        context = self._context
+        others = tuple(self._context.other_archives())
         lacking = AnyOf(self._consents.lacking(), self._confined.kept_from(None))
         if not others:
             return None
@@ -168,27 +174,30 @@ class Recipients(Component):
 
     async def restricted_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
         """The given Patient IDs that may be restricted."""
-        ids, no_clinics = (await self._restrictions.coverage()).ids, self._no_clinics(patient_ids)
+        ids = (await self._restrictions.coverage()).ids
+        no_clinics = self._no_clinics(patient_ids)
         return {
-            each
-            for each in patient_ids
-            for restricted, _ in ids.get(each.number, ())
-            if may_be(restricted, each) or each.issuer in no_clinics
+            patient
+            for patient in patient_ids
+            for restricted, _ in ids.get(patient.number, ())
+            if may_be(restricted, patient) or patient.issuer in no_clinics
         }
 
     def _no_clinics(self, patient_ids: Collection[PatientId]) -> set[str]:
         """The issuers that are no clinic's. Practice software may have one for its patients."""
-        return {each.issuer for each in patient_ids} - {*self._context.issuers().values()}
+        return {patient.issuer for patient in patient_ids} - {*self._context.issuers().values()}
 
     async def secret_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
         """The given Patient IDs that may be restricted, or are this clinic's and lack consent."""
-        found, no_clinics = (
-            await self.restricted_patients(patient_ids),
-            self._no_clinics(patient_ids),
-        )
+        found = await self.restricted_patients(patient_ids)
+        no_clinics = self._no_clinics(patient_ids)
         if self._consents.is_required:
             is_own = self._restrictions.resolver.is_issued_here
-            own = (each for each in patient_ids if is_own(each) or each.issuer in no_clinics)
-            lacking = (each for each in own if self._consents.of(each) is None)
+            own = (
+                patient
+                for patient in patient_ids
+                if is_own(patient) or patient.issuer in no_clinics
+            )
+            lacking = (patient for patient in own if self._consents.of(patient) is None)
             await self._context.executor.read(found.update, lacking)
         return found

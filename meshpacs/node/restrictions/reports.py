@@ -47,7 +47,7 @@ class RestrictionReports(Component):
             if patient_id != patient:
                 linked.setdefault(patient, []).append(str(patient_id))
         views = await self._context.executor.read(
-            lambda: [self._view(each, studies[each.patient], coverage) for each in entries]
+            lambda: [self._view(entry, studies[entry.patient], coverage) for entry in entries]
         )
         forwarded_to = self._erasures.decisions.forwarded_to
         return tuple(
@@ -64,7 +64,9 @@ class RestrictionReports(Component):
 
     async def problems(self, coverage: Coverage, unseen: int) -> tuple[Problem, ...]:
         """The notices for `health`. `unseen` counts inherited studies outside the coverage."""
-        found, here, archive = [], len(coverage.studies), self._context.archive
+        found = []
+        here = len(coverage.studies)
+        archive = self._context.archive
         if here:
             absent = partial(archive.absent_studies, coverage.studies)
             here -= len(await self._context.executor.read(absent))
@@ -91,16 +93,17 @@ class RestrictionReports(Component):
         self, entry: Objection, studies: Sequence[str], coverage: Coverage
     ) -> RestrictionView:
         """The part of a view that comes from the archive. Runs in a worker thread."""
-        archive, issuers = self._context.archive, self._context.roster.issuers
+        archive = self._context.archive
+        issuers = self._context.roster.issuers
         absent = archive.absent_studies(studies)
         moved = sorted({*studies} - coverage.by_present_id - {*absent})
         owners = {owner for uid in studies for owner in self._showing(uid)}
         foreign = {
             self._ownership.owner_of(origin)
-            for each in archive.patient_studies([entry.patient.number])
-            if each.study_uid not in coverage.studies and not each.former
-            for origin in each.origins
-            if entry.patient.issuer in ("", each.patient.issuer or issuers.get(origin))
+            for study in archive.patient_studies([entry.patient.number])
+            if study.study_uid not in coverage.studies and not study.former
+            for origin in study.origins
+            if entry.patient.issuer in ("", study.patient.issuer or issuers.get(origin))
         }
         former = set(filter(self._ownership.has_left, owners))
         return RestrictionView(
@@ -122,8 +125,9 @@ class RestrictionReports(Component):
 
     def _showing(self, study_uid: str) -> list[NodeId]:
         """The other owners of a study that have not restricted it."""
-        notes, ownership = self._store.table.notes, self._ownership
-        signers = {each.note.by for each in notes.restrictions(self._store.digest(study_uid))}
+        notes = self._store.table.notes
+        ownership = self._ownership
+        signers = {signed.note.by for signed in notes.restrictions(self._store.digest(study_uid))}
         return [
             ownership.owner_of(origin)
             for origin in ownership.origins(study_uid)
@@ -134,8 +138,8 @@ class RestrictionReports(Component):
     def _keeping(self, study_uid: str) -> list[NodeId]:
         """The other members that have restricted a study, and so keep it."""
         notes = self._store.table.notes.restrictions(self._store.digest(study_uid))
-        owners = (self._ownership.owner_of(each.note.by) for each in notes)
-        return [each for each in owners if each in self._context.other_archives()]
+        owners = (self._ownership.owner_of(signed.note.by) for signed in notes)
+        return [owner for owner in owners if owner in self._context.other_archives()]
 
     async def _with_receipts(
         self, view: RestrictionView, studies: Collection[str]
@@ -146,10 +150,14 @@ class RestrictionReports(Component):
             for receipt in note.receipts:
                 if receipt.node != self._context.node:
                     states.setdefault(receipt.name, set()).add(receipt.state)
-        showing = {each.name for note in notes for each in note.receipts if each.shows_own_part}
+        showing = {
+            receipt.name for note in notes for receipt in note.receipts if receipt.shows_own_part
+        }
         showing.update(view.other_owners)
         owners = (*showing, *view.restricting_owners)
-        hidden, waiting, unsupporting = [], [], []
+        hidden = []
+        waiting = []
+        unsupporting = []
         for name, found in sorted(states.items()):
             if ReceiptState.UNSUPPORTED in found:
                 unsupporting.append(name)
@@ -161,7 +169,7 @@ class RestrictionReports(Component):
             view,
             other_owners=tuple(sorted(showing)),
             hidden=tuple(hidden),
-            laboratories=Laboratories.union(each.laboratories for each in notes),
+            laboratories=Laboratories.union(note.laboratories for note in notes),
             deleted=tuple(name for name in hidden if ReceiptState.HIDDEN not in states[name]),
             waiting=tuple(waiting),
             unsupporting=tuple(unsupporting),

@@ -44,7 +44,8 @@ class Restrictions(Objections):
     """Restricts patients, and lifts restrictions."""
 
     PURPOSE = Purpose.CARE
-    STUDY_ACT, PATIENT_ACT = Act.RESTRICT, Act.PATIENT
+    STUDY_ACT = Act.RESTRICT
+    PATIENT_ACT = Act.PATIENT
     WORKERS = "restrictions", "restricted_copy_search"
     AUDITED = "restricted to this clinic"
 
@@ -91,7 +92,7 @@ class Restrictions(Objections):
             ]
         )
         await self.add([stored], is_withdrawal=is_withdrawal)
-        entries = [each for each in self.entries() if each.patient == stored]
+        entries = [entry for entry in self.entries() if entry.patient == stored]
         found = await self.search(stored, known)
         (view,) = await self._views(entries)
         with trio.move_on_after(HEARD_S):
@@ -102,8 +103,9 @@ class Restrictions(Objections):
         issuer = stored.issuer or self._context.config.config.issuer
         foreign = {
             self._context.name_of(self._ownership.owner_of(origin))
-            for each, origin in found.foreign
-            if issuer and self.resolver.with_issuer(each, origin) == replace(stored, issuer=issuer)
+            for patient_id, origin in found.foreign
+            if issuer
+            and self.resolver.with_issuer(patient_id, origin) == replace(stored, issuer=issuer)
         }
         return replace(view, foreign_owners=tuple(sorted(foreign.union(view.foreign_owners))))
 
@@ -118,7 +120,8 @@ class Restrictions(Objections):
         wanted = parse_patient_id(patient_id)
         async with self._publishing:
             await self._publish()
-            before, entry = await self.coverage(), self._entry(wanted)
+            before = await self.coverage()
+            entry = self._entry(wanted)
             patient = entry.patient if entry else await self.resolver.as_stored(wanted)
             studies = {uid for uid, patients in before.patients.items() if patient in patients}
             if entry:
@@ -130,9 +133,10 @@ class Restrictions(Objections):
         self._audit.note(
             Event.CHANGED, patient=patient, detail="not restricted to this clinic any more"
         )
-        after, archive = await self.coverage(), self._context.archive
+        after = await self.coverage()
+        archive = self._context.archive
         free = (studies | released) - after.studies.keys()
-        still = {each for uid in studies for each in after.patients.get(uid, ())}
+        still = {other for uid in studies for other in after.patients.get(uid, ())}
         still.update(after.covering(self.resolver.with_issuer(patient, self._context.node)))
         return RestrictionView(
             number=patient.number,
@@ -146,8 +150,8 @@ class Restrictions(Objections):
         )
 
     def _not_restricted(self, wanted: PatientId, coverage: Coverage) -> LocalFault:
-        for each, patient in coverage.ids.get(wanted.number, ()):
-            if may_be(each, wanted):
+        for covered_id, patient in coverage.ids.get(wanted.number, ()):
+            if may_be(covered_id, wanted):
                 return LocalFault(
                     "The patient {wanted} is restricted under the Patient ID {patient}.",
                     "`meshpacs restrict {patient} --off` ends that.",
@@ -163,11 +167,11 @@ class Restrictions(Objections):
         Raises:
             LocalFault: there are several.
         """
-        found = [each for each in self.entries() if each.patient == wanted] or [
-            each
-            for each in self.entries()
-            if each.patient.number.casefold() == wanted.number.casefold()
-            and wanted.issuer in ("", each.patient.issuer)
+        found = [entry for entry in self.entries() if entry.patient == wanted] or [
+            entry
+            for entry in self.entries()
+            if entry.patient.number.casefold() == wanted.number.casefold()
+            and wanted.issuer in ("", entry.patient.issuer)
         ]
         if len(found) > 1:
             raise LocalFault(
@@ -181,7 +185,8 @@ class Restrictions(Objections):
         return await self._views(self.entries())
 
     async def _views(self, entries: Iterable[Objection]) -> tuple[RestrictionView, ...]:
-        coverage, members = await self.coverage(), self._context.other_archives()
+        coverage = await self.coverage()
+        members = self._context.other_archives()
         unheard: dict[PatientId, set[NodeId]] = {}
         for number, nodes in self._unheard.items():
             for _, patient in coverage.ids.get(number, ()):
@@ -190,8 +195,8 @@ class Restrictions(Objections):
 
     def opened_to(self, node: NodeId | None) -> set[PatientId]:
         """The patients to whom a member has emergency access now."""
-        opened = (each for each in self.opened() if each.node == node)
-        return {each.patient for each in opened if self._store.now_s < each.until_s}
+        opened = (opening for opening in self.opened() if opening.node == node)
+        return {opening.patient for opening in opened if self._store.now_s < opening.until_s}
 
     def opened(self) -> tuple[OpenedPatient, ...]:
         """The patients that are open to other clinics by emergency access."""
@@ -234,7 +239,8 @@ class Restrictions(Objections):
         """
         if not noted:
             return set()
-        node, ownership = self._context.node, self._ownership
+        node = self._context.node
+        ownership = self._ownership
         erased = (uid for uid in noted if ownership.is_restriction_erased(node, uid))
         return await self._context.executor.read(lambda: {*filter(ownership.owns, erased)})
 

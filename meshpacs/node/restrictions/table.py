@@ -99,7 +99,7 @@ class ObjectionList(Frozen):
 
         A note about a patient who is neither here nor in `patients` shows that the list is stale.
         """
-        return {each.patient for each in self.ended} - {each.patient for each in self.patients}
+        return {entry.patient for entry in self.ended} - {entry.patient for entry in self.patients}
 
     def adding(self, entries: Iterable[Objection]) -> "ObjectionList":
         """The list with further entries, and without ended ones.
@@ -107,11 +107,12 @@ class ObjectionList(Frozen):
         A patient keeps their first entry, except that a restriction replaces a withdrawal of
         consent, which staff can end.
         """
-        patients, replaced = dict[PatientId, Objection](), set()
-        for each in (each for each in (*self.patients, *entries) if each not in self.ended):
-            if patients.setdefault(each.patient, each).is_withdrawal and not each.is_withdrawal:
-                replaced.add(patients[each.patient])
-                patients[each.patient] = each
+        patients = dict[PatientId, Objection]()
+        replaced = set()
+        for entry in (entry for entry in (*self.patients, *entries) if entry not in self.ended):
+            if patients.setdefault(entry.patient, entry).is_withdrawal and not entry.is_withdrawal:
+                replaced.add(patients[entry.patient])
+                patients[entry.patient] = entry
         return ObjectionList(tuple(patients.values()), self.ended | replaced)
 
     def ending(self, entries: Iterable[Objection]) -> "ObjectionList":
@@ -131,7 +132,9 @@ def read_objections(select: Select, purpose: Purpose) -> ObjectionList:
 
 def read_consents(select: Select, *number: str) -> list[Consent]:
     """All consents, or those with one Patient ID."""
-    statement = f"SELECT id, issuer, user, at_us, day FROM {CONSENTS}" + " AND id = ?" * len(number)
+    statement = f"SELECT id, issuer, user, at_us, day FROM {CONSENTS}"
+    if number:
+        statement += " AND id = ?"
     return [Consent(PatientId(n, issuer), *rest) for n, issuer, *rest in select(statement, *number)]
 
 
@@ -157,7 +160,7 @@ class DecisionTable:
                 "consents are lost; the rest returns from signed notes and the list beside the "
                 "images.",
             ).format(path=path, damaged=damaged)
-        self.objections = {each: read_objections(self.select, each) for each in Purpose}
+        self.objections = {purpose: read_objections(self.select, purpose) for purpose in Purpose}
         self._facts: dict[str, frozenset[str]] = {}
         self.revision = 0
         """The number of changes of objections and consents since the start."""
@@ -207,9 +210,9 @@ class DecisionTable:
             if (new := frozenset(values).union(old if add else ())) != old:
                 with self.transaction() as con:
                     delete = "DELETE FROM facts WHERE name = ? AND value = ?"
-                    con.executemany(delete, [(name, each) for each in old - new])
+                    con.executemany(delete, [(name, value) for value in old - new])
                     insert = "INSERT INTO facts VALUES (?, ?)"
-                    con.executemany(insert, [(name, each) for each in new - old])
+                    con.executemany(insert, [(name, value) for value in new - old])
                 self._facts[name] = new
 
     def change(self, purpose: Purpose, change: Callable[[ObjectionList], ObjectionList]) -> None:
@@ -223,7 +226,8 @@ class DecisionTable:
         """
         is_care = purpose is Purpose.CARE
         with self._lock:
-            old, own = self.objections[purpose], self.fact(ISSUERS)
+            old = self.objections[purpose]
+            own = self.fact(ISSUERS)
             if (new := change(old)) == old:
                 return
             most = limits.MAX_RESTRICTED_PATIENTS if is_care else limits.MAX_OPT_OUTS
@@ -231,29 +235,42 @@ class DecisionTable:
                 raise _too_many(purpose, len(old.patients))
             unknown = {*new.patients, *new.ended}.difference(old.patients, old.ended)
             with self.transaction() as con:
-                for each in unknown | (new.ended - old.ended):
-                    number, issuer = each.patient.number, each.patient.issuer
+                for entry in unknown | (new.ended - old.ended):
+                    number = entry.patient.number
+                    issuer = entry.patient.issuer
                     con.execute(
                         "REPLACE INTO decisions VALUES ('patient', ?, 0, ?, ?, ?, ?, ?, ?, '')",
-                        (purpose, number, issuer, each.by, each.at_us, each.is_withdrawal,
-                         each in new.ended),
+                        (purpose, number, issuer, entry.by, entry.at_us, entry.is_withdrawal,
+                         entry in new.ended),
                     )  # fmt: skip
-                    if is_care and each in unknown:
+                    if is_care and entry in unknown:
                         con.execute(
                             f"DELETE FROM {CONSENTS} AND id = ? AND (? OR issuer = ?)",
                             (number, not issuer, "" if issuer in own else issuer),
                         )
             self.objections[purpose] = new
             self.revision += 1
-        self.on_consent([each.patient.number for each in unknown if is_care])
+        self.on_consent([entry.patient.number for entry in unknown if is_care])
 
     def set_consents(self, given: Collection[Consent], ended: Iterable[PatientId] = ()) -> None:
-        ids = [(each.number, each.issuer) for each in (*ended, *(e.patient for e in given))]
+        ids = [
+            (patient.number, patient.issuer)
+            for patient in (*ended, *(consent.patient for consent in given))
+        ]
         with self.transaction() as con:
             con.executemany(f"DELETE FROM {CONSENTS} AND id = ? AND issuer = ?", ids)
             con.executemany(
                 "REPLACE INTO decisions VALUES ('patient', 'care', 1, ?, ?, ?, ?, 0, 0, ?)",
-                ((e.patient.number, e.patient.issuer, e.by, e.at_us, e.date) for e in given),
+                (
+                    (
+                        consent.patient.number,
+                        consent.patient.issuer,
+                        consent.by,
+                        consent.at_us,
+                        consent.date,
+                    )
+                    for consent in given
+                ),
             )
         self.revision += 1
         self.on_consent([number for number, _ in ids])

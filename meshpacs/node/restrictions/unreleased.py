@@ -66,7 +66,7 @@ class UnreleasedStudies(Collection[str]):
         self._table = table
         self._beside_images = beside_images
         of_kind = "SELECT value FROM facts WHERE name = ?"
-        self.waits = {uid: each for each in Wait for (uid,) in table.select(of_kind, each)}
+        self.waits = {uid: wait for wait in Wait for (uid,) in table.select(of_kind, wait)}
         """The step that each study waits for.
 
         Another thread may change this dictionary: copy it before iterating.
@@ -98,7 +98,8 @@ class UnreleasedStudies(Collection[str]):
         return len(self._keys)
 
     def __iter__(self) -> Iterator[str]:
-        after, page = "", f"{LISTED} AND id > ? ORDER BY id LIMIT ?"
+        after = ""
+        page = f"{LISTED} AND id > ? ORDER BY id LIMIT ?"
         while rows := self._table.select(page, after, AT_ONCE):
             yield from (uid for (uid,) in rows)
             after = rows[-1][0]
@@ -109,7 +110,8 @@ class UnreleasedStudies(Collection[str]):
             if wait and study_uid not in self.waits:
                 self._set_wait(con, study_uid, wait)
             if study_uid not in self:
-                key, keys = _key(study_uid), self._keys[:]
+                key = _key(study_uid)
+                keys = self._keys[:]
                 self._beside_images.add(study_uid)
                 add_unreleased(con, [study_uid])
                 con.commit()  # before another thread stores an instance of it
@@ -123,7 +125,7 @@ class UnreleasedStudies(Collection[str]):
                 self._set_wait(con, study_uid, wait)
 
     def _set_wait(self, con: sqlite3.Connection, study_uid: str, wait: Wait | None) -> None:
-        con.executemany(END_WAIT, [(each, study_uid) for each in Wait])
+        con.executemany(END_WAIT, [(wait, study_uid) for wait in Wait])
         if wait is None:
             self.waits.pop(study_uid, None)
         else:
@@ -142,11 +144,13 @@ class UnreleasedStudies(Collection[str]):
                 END_WAIT, [(w, uid) for uid, w in self.waits.items() if uid not in left]
             )
             add_unreleased(con, listed - left, ended=True)
-            before, keys = len(self._keys), _keys(left)
+            before = len(self._keys)
+            keys = _keys(left)
             # The list beside the images first, or the next start would undo the release.
             self._beside_images.replace(sorted(left))
             con.commit()  # before anything can leave
-            self._keys, self.waits = keys, {u: w for u, w in self.waits.items() if u in left}
+            self._keys = keys
+            self.waits = {u: w for u, w in self.waits.items() if u in left}
         return before - len(keys)
 
     def untold(self) -> list[str]:

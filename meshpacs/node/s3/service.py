@@ -27,8 +27,11 @@ LOOK_S = 2.0
 CHECK_S = 15.0
 """Seconds between two requests to an idle bucket, so that `health` knows whether it is there."""
 
-PAUSE, LONGEST_PAUSE_S = 8.0, 10.0
+PAUSE = 8.0
 """While the archive is in use, transfers pause for this multiple of their last step's time."""
+
+LONGEST_PAUSE_S = 10.0
+"""The longest pause of a transfer, in seconds."""
 
 FREE_BYTES = 2 * LOW_DISK_BYTES
 """Disk space that the cache shrinks to keep free, so that there is enough space for copies."""
@@ -103,7 +106,9 @@ class S3Service:
         if self._s3.is_on and not self._is_short:
             await self._context.wait_for_others(self._yield_s)
         self._yield_s = LONGEST_PAUSE_S
-        config, began_s, is_busy = self._context.config.config, trio.current_time(), False
+        config = self._context.config.config
+        began_s = trio.current_time()
+        is_busy = False
         if config.s3 or self._s3.is_on:
             await _in_thread(self._trust, config.ca)
             is_busy = await _in_thread(self._s3.step, BucketAddress(config.s3, config.s3_region))
@@ -129,10 +134,12 @@ class S3Service:
         return max(LOOK_S, min(PAUSE * (trio.current_time() - began_s), LONGEST_PAUSE_S))
 
     def _fit_cache(self) -> None:
-        archive, config = self._context.archive, self._context.config.config
+        archive = self._context.archive
+        config = self._context.config.config
         self._s3.fill_cache()
         if self._counted != (transactions := archive.transactions):
-            self._backlog, self._counted = self._s3.backlog(), transactions
+            self._backlog = self._s3.backlog()
+            self._counted = transactions
         backlog = self._backlog
         missing = archive.keep_free_bytes + FREE_BYTES - archive.free_bytes()
         self._is_short = missing > backlog.cached_bytes
@@ -147,14 +154,16 @@ class S3Service:
         return await self.view()
 
     async def view(self) -> S3View:
-        s3, config = self._s3, self._context.config.config
+        s3 = self._s3
+        config = self._context.config.config
 
         def read() -> S3View:
             self._context.archive.check_folder()
             # Read before the counts, or a move that just begins could look finished.
             bucket = s3.files.address().url if s3.is_on else ""
             comparing = s3.files.needs_comparison
-            backlog, fault = s3.backlog(), self._present_fault or s3.deletion_fault
+            backlog = s3.backlog()
+            fault = self._present_fault or s3.deletion_fault
             tally = s3.tally(to_bucket=bool(config.s3))
             failed = len(s3.failed(to_bucket=bool(config.s3)))
             lost = self._context.archive.counts(only_losses=True).losses
@@ -180,7 +189,8 @@ class S3Service:
         return await self._context.executor.read(read)
 
     def problems(self) -> Iterator[Problem]:
-        backlog, s3 = self._backlog, self._s3
+        backlog = self._backlog
+        s3 = self._s3
         if fault := self._present_fault:
             yield Problem(Health.DEGRADED, fault.what, fault.mend)
         if fault and backlog.waiting and self._context.config.config.s3:

@@ -36,7 +36,8 @@ class S3Setup:
         With `new` the bucket's folder may be empty. Another home's folder is only read, unless
         `take_over` is set or the key was typed in.
         """
-        files, config = self._files, load_config(self._home.config)
+        files = self._files
+        config = load_config(self._home.config)
         url = url or config.s3 or files.address().url
         if not url:
             raise LocalFault("This node uses no bucket.", "Name the bucket's URL.")
@@ -45,7 +46,8 @@ class S3Setup:
         credentials = files.credentials() if login is None else Credentials(*login)
         files.trust(config.ca)
         bucket = files.bucket(address, files.key(create=True), credentials)
-        writer, is_in_use = bucket.writer(), bool(files.address().url)
+        writer = bucket.writer()
+        is_in_use = bool(files.address().url)
         takes_over = writer is not None and (take_over or files.s3_key_entered.exists())
         if writer is None or takes_over or files.is_writer(writer):
             bucket.try_out()

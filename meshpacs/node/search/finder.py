@@ -190,16 +190,16 @@ class Finder:
             return rows, report.asked
 
         async def ask(queries: Sequence[Query]) -> list[Answer]:
-            return [await answer(each) for each in queries]
+            return [await answer(query) for query in queries]
 
         page = SortedPage([query], has, order, restricted)
         await page.fill(ask)
         page.widen()
         found = await page.found(self.holdings)
         result = replace(
-            min(rounds, key=lambda each: (each.covered, each.complete)),
+            min(rounds, key=lambda report: (report.covered, report.complete)),
             matches=found.matches,
-            truncated=Status.TRUNCATED in {e.status for e in found.missing},
+            truncated=Status.TRUNCATED in {member.status for member in found.missing},
             unresolved=sum(match.unresolved for match in found.matches),
             names=self.context.names(),
         )
@@ -207,7 +207,8 @@ class Finder:
 
     async def search_here(self, query: Query) -> Answer:
         """The answer of this node's archive, in the form of the mesh's answers."""
-        own, executor = self.context.node, self.context.executor
+        own = self.context.node
+        executor = self.context.executor
         try:
             unindexed = await executor.unindexed(query)
         except TextIndexOff:
@@ -218,7 +219,8 @@ class Finder:
 
     async def list_here(self, study_uid: str, returns: tuple[int, ...]) -> QueryResult:
         """A study's instances in this archive, unsorted: nothing has to be matched or merged."""
-        context, holders = self.context, (self.context.node,)
+        context = self.context
+        holders = (self.context.node,)
         read = context.archive.instance_rows
         rows = await context.executor.read(read, study_uid, returns, self._naming.unreadable())
         matches = tuple(Match(row.record, holders, origin=row.origin) for row in rows)
@@ -294,7 +296,8 @@ class Finder:
 
     async def modalities(self) -> frozenset[str]:
         """The modalities that this archive has, or has had since the start."""
-        archive, (since, known) = self.context.archive, self._modalities
+        archive = self.context.archive
+        (since, known) = self._modalities
         _, ended = archive.transactions
         if ended != since:
             known |= await self.context.executor.read(archive.modalities_since, since)
@@ -343,10 +346,12 @@ class Finder:
             return None
         restricted = await self.restricted()
         known = (
-            each for each in (order.after, *passed) if not comes_after(each, order.after, order)
+            position
+            for position in (order.after, *passed)
+            if not comes_after(position, order.after, order)
         )
         last_first = sorted(known, reverse=not order.descending)
-        return next((each for each in last_first if each[1] not in restricted), None)
+        return next((position for position in last_first if position[1] not in restricted), None)
 
 
 class LocalQuery(Component):
@@ -429,7 +434,7 @@ def located_at(
 ) -> Located:
     """The holders other than this node, with the members that their query has not heard."""
     complete = (Status.ANSWERED, Status.TRUNCATED)
-    others = [] if report is None else [each for each in report.asked if each.node != own]
+    others = [] if report is None else [member for member in report.asked if member.node != own]
     return Located(
         holders=tuple(sorted(node for node in holders if node != own)),
         unheard=tuple(member.node for member in others if member.status not in complete),

@@ -43,10 +43,11 @@ class FormerIds(Component):
 
     def in_search(self, search: TypedSearch) -> TypedSearch:
         """Like `in_query`, for the text of a search field."""
-        queries, replaced = [], set()
-        for each in search.queries:
-            found = self._replaced(each, is_typed=True)
-            queries.append(_with_ids(each, {new for _, new in found}) if found else each)
+        queries = []
+        replaced = set()
+        for query in search.queries:
+            found = self._replaced(query, is_typed=True)
+            queries.append(_with_ids(query, {new for _, new in found}) if found else query)
             replaced |= found
         return replace(search, queries=tuple(queries), former_ids=tuple(replaced))
 
@@ -54,14 +55,16 @@ class FormerIds(Component):
         """Each Patient ID of a query with each ID that has replaced it."""
         found: set[tuple[str, PatientId]] = set()
         for number in exact_values(query, PATIENT_ID):
-            found |= {(number, each) for each in self._merged_into(PatientId(number, ""))}
+            found |= {(number, new_id) for new_id in self._merged_into(PatientId(number, ""))}
             if is_typed:
-                found |= {(number, each) for each in self._changed_to(number)}
+                found |= {(number, new_id) for new_id in self._changed_to(number)}
         return found
 
 
 def _with_ids(query: Query, ids: set[PatientId]) -> Query:
-    numbers = dict.fromkeys((*exact_values(query, PATIENT_ID), *sorted(e.number for e in ids)))
+    numbers = dict.fromkeys(
+        (*exact_values(query, PATIENT_ID), *sorted(patient_id.number for patient_id in ids))
+    )
     keys = dict(query.keys) | {PATIENT_ID: tuple(numbers)[:MAX_VALUES_PER_KEY]}
     returns = query.returns and tuple(sorted({*query.returns, PATIENT_ID, ISSUER_OF_PATIENT_ID}))
     return replace(query, keys=tuple(sorted(keys.items())), returns=returns)

@@ -84,7 +84,8 @@ class MatchPages(Component):
             own = self._context.node
             self._unindexed = await self._context.executor.unindexed(self._query)
             rows, truncated = await self._context.executor.search(self._query, self._unreadable)
-            self._first, long = {own: rows}, {own} if truncated else set()
+            self._first = {own: rows}
+            long = {own} if truncated else set()
         else:
             self._first, self._report = await self._pending.answers()
             long = {m.node for m in self._report.members if m.status is Status.TRUNCATED}

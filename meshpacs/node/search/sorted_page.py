@@ -87,7 +87,8 @@ class SortedPage:
         self.passed = {*passed}
         """The positions from which `Finder` can let members continue instead."""
         self._catch_up_rounds = CATCH_UP_ROUNDS
-        self._queries, self._has = queries, has
+        self._queries = queries
+        self._has = has
         self._restricted = restricted
         self._order = order
         self._rows: dict[Position, list[tuple[NodeId, Row]]] = {}
@@ -103,11 +104,13 @@ class SortedPage:
             if self._horizon is None or len(self._rows) >= self._order.count:
                 break
             order = replace(order, after=self._horizon, count=max(order.count, LATER_COUNT))
-        unsorted = [e.node for e in self._missing.values() if e.status is Status.TRUNCATED]
+        unsorted = [
+            member.node for member in self._missing.values() if member.status is Status.TRUNCATED
+        ]
         if unsorted and (queries := self._for_days_of_page()):
             # Older releases cannot sort, but they may be able to send all of these days.
             horizon = self._horizon or self._positions(self._rows)[-1]
-            self._missing = {n: each for n, each in self._missing.items() if n not in unsorted}
+            self._missing = {n: member for n, member in self._missing.items() if n not in unsorted}
             self._add(await ask(queries), self._order)
             self._horizon = self._horizon or horizon
 
@@ -142,10 +145,15 @@ class SortedPage:
         for rows, members in answers:
             self._asked = len(members)
             for member in members:
-                sent, has_more = rows.get(member.node, ()), member.status is Status.TRUNCATED
+                sent = rows.get(member.node, ())
+                has_more = member.status is Status.TRUNCATED
                 if has_more and _is_sorted_page(sent, order):
                     positions = (position_of(row.record, order) for row in sent)
-                    if new := [each for each in positions if comes_after(each, order.after, order)]:
+                    if new := [
+                        position
+                        for position in positions
+                        if comes_after(position, order.after, order)
+                    ]:
                         horizons.append(self._end(new))
                         member = replace(member, status=Status.ANSWERED)  # noqa: PLW2901
                 lacks = member.status is not Status.ANSWERED or member.lost or member.unindexed
@@ -158,7 +166,9 @@ class SortedPage:
 
     def _end(self, positions: Sequence[Position]) -> Position:
         """The last position of an unrestricted study, or else the last position."""
-        public = (each for each in reversed(positions) if each[1] not in self._restricted)
+        public = (
+            position for position in reversed(positions) if position[1] not in self._restricted
+        )
         return next(public, positions[-1])
 
     def _wanted(self, answers: Iterable[Rows], order: Order) -> list[tuple[Position, NodeId, Row]]:
@@ -180,10 +190,12 @@ class SortedPage:
 
         Empty unless the page is full and has the newest studies first.
         """
-        order, positions = self._order, self._positions(self._rows)
+        order = self._order
+        positions = self._positions(self._rows)
         if (order.column, order.descending, len(positions)) != ("date", True, order.count):
             return []
-        first, queries = positions[-1][0][:8], []
+        first = positions[-1][0][:8]
+        queries = []
         for query in self._queries:
             keys = dict(query.keys)
             until = str(keys.get(STUDY_DATE, ("",))[0]).rpartition("-")[2]
@@ -200,7 +212,7 @@ class SortedPage:
         for position in self._positions(known):
             for holder, row in known[position]:
                 listed.setdefault(holder, []).append(row)
-        rows = {holder: tuple(each) for holder, each in listed.items()}
+        rows = {holder: tuple(rows) for holder, rows in listed.items()}
         merged = await merge_answers(self._queries[0], rows, None, holdings, {}, order=self._order)
         return merged.matches
 
@@ -211,8 +223,8 @@ class SortedPage:
         if after and after[1] in self._restricted and positions:
             after = self._end(positions)
             self._rows = {p: self._rows[p] for p in positions[: positions.index(after) + 1]}
-        missing = tuple(each for each in self._missing.values() if not each.is_covered)
-        covered = tuple(each for each in self._missing.values() if each.is_covered)
+        missing = tuple(member for member in self._missing.values() if not member.is_covered)
+        covered = tuple(member for member in self._missing.values() if member.is_covered)
         matches = await self.matches(holdings)
         return FoundStudies(matches, after, (), self._asked, missing, covered=covered)
 

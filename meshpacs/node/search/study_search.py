@@ -62,19 +62,19 @@ async def search_all_clinics(
     limits = list[ReaderLimits]()
 
     async def ask(queries: Sequence[Query]) -> list[Answer]:
-        own = [await finder.search_here(e) for e in queries if isinstance(e, OwnQuery)]
+        own = [await finder.search_here(query) for query in queries if isinstance(query, OwnQuery)]
         own_rows = [rows for rows, _ in own]
         async with AsyncExitStack() as stack:
             pending = []
-            for query in (each for each in queries if not isinstance(each, OwnQuery)):
+            for query in (query for query in queries if not isinstance(query, OwnQuery)):
                 finding = finder.find(query, None, names_patient=True, passed=page.passed)
-                each = await stack.enter_async_context(finding)
-                assert isinstance(each, PendingQuery)
-                pending.append(each)
+                started = await stack.enter_async_context(finding)
+                assert isinstance(started, PendingQuery)
+                pending.append(started)
             ended = trio.Event()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_show_progress, finder, page, own_rows, pending, show, ended)
-                answers = [await each.answers() for each in pending]
+                answers = [await query.answers() for query in pending]
                 ended.set()
             limits.extend(report.limits for _, report in answers if report.limits)
             return own + [(rows, report.asked) for rows, report in answers]
@@ -82,7 +82,7 @@ async def search_all_clinics(
     await page.fill(ask)
     # Clinics can have different images of a study; now it is asked who has which.
     found = await page.found(finder.holdings)
-    await show(replace(found, limits=min(limits, key=lambda each: each.is_named, default=None)))
+    await show(replace(found, limits=min(limits, key=lambda limit: limit.is_named, default=None)))
 
 
 async def _show_progress(
@@ -97,9 +97,9 @@ async def _show_progress(
     members = frozenset(finder.context.roster.members()) | {finder.context.node}
     shown: frozenset[NodeId] = frozenset()
     while not ended.is_set():
-        answered = members.intersection(*(each.rows for each in pending))
+        answered = members.intersection(*(query.rows for query in pending))
         if answered != shown and finder.context.node in answered:  # its studies are listed already
-            matches = await page.matches(no_holdings, [*own, *(each.rows for each in pending)])
+            matches = await page.matches(no_holdings, [*own, *(query.rows for query in pending)])
             waiting = tuple(sorted(members - answered))
             await show(FoundStudies(matches, None, waiting, len(members), ended=False))
             shown = answered

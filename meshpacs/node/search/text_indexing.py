@@ -36,10 +36,13 @@ class TextIndexing:
 
     async def look(self) -> None:
         """Index the changed studies, and overwrite the text of removed ones."""
-        index, context = self._index, self._context
+        index = self._index
+        context = self._context
         while not index.is_current:
-            look_s, (_, ended) = trio.current_time() + LOOK_S, context.archive.transactions
-            step, has_worked = partial(index.step, self._quiet, slowly=True), True
+            look_s = trio.current_time() + LOOK_S
+            (_, ended) = context.archive.transactions
+            step = partial(index.step, self._quiet, slowly=True)
+            has_worked = True
             while has_worked and trio.current_time() < look_s:
                 await context.wait_for_others(BUSY_S)
                 has_worked = await trio.to_thread.run_sync(step, abandon_on_cancel=True)

@@ -123,7 +123,8 @@ class NoteExchange:
 
     async def _contact_when_due(self) -> None:
         self._notice_return()
-        table, before_s = self.store.table, self._signed_s
+        table = self.store.table
+        before_s = self._signed_s
         if self._count != len(table.notes):  # after a restore, own ones come from the others
             self._count, self._signed_s = len(table.notes), self._newest_withdrawal_s()
         if self._signed_s != before_s:
@@ -162,9 +163,10 @@ class NoteExchange:
 
         Commands wait for each member until this node has compared notes with it after that time.
         """
-        table, node = self.store.table, self._context.node
+        table = self.store.table
+        node = self._context.node
         acts = (*WITHDRAWALS, Act.OPT_OUT)
-        own = (each for act in acts for each in table.notes.all(act) if each.note.by == node)
+        own = (signed for act in acts for signed in table.notes.all(act) if signed.note.by == node)
         return max(map(table.learnt_s, (*own, *table.disk.batches(signer=node, most=1))), default=0)
 
     def contact(self, nodes: Iterable[NodeId] | None = None) -> None:
@@ -172,7 +174,7 @@ class NoteExchange:
         if not self.worker.is_running:
             return
         members = self.members()
-        for node in members if nodes is None else [each for each in nodes if each in members]:
+        for node in members if nodes is None else [node for node in nodes if node in members]:
             running = node in self._contacting
             self._contacting[node] = True
             if not running:
@@ -189,7 +191,8 @@ class NoteExchange:
 
         Returns those that have not done so within `DELIVER_S`.
         """
-        now_s, compared_s = self.store.now_s, self.store.table.compared_s
+        now_s = self.store.now_s
+        compared_s = self.store.table.compared_s
         self.contact()
         with trio.move_on_after(DELIVER_S):
             while not self._contacting.keys().isdisjoint(holders):
@@ -315,7 +318,8 @@ class NoteExchange:
 
     def _reader(self) -> ReadNote:
         """The verifier of received notes, for the thread that stores them."""
-        verify, node = self.store.reader(), self._context.node
+        verify = self.store.reader()
+        node = self._context.node
 
         def read(packed: bytes) -> SignedNote | None:
             signed = verify(packed)
@@ -328,7 +332,9 @@ class NoteExchange:
     async def _compare(
         self, peer: NodeId, ask: Callable[[Message], Awaitable[Message]]
     ) -> frozenset[str]:
-        store, now_s, withdrawals = self.store, self.store.now_s, self.store.withdrawals
+        store = self.store
+        now_s = self.store.now_s
+        withdrawals = self.store.withdrawals
         steps = compare_notes(store.table, self._reader(), now_s)
         request, added = await store.do(partial(_next, steps, None))
         while request is not None:
@@ -362,7 +368,8 @@ class NoteExchange:
         Raises:
             PeerFault: it is invalid.
         """
-        store, read = self.store, self._reader()
+        store = self.store
+        read = self._reader()
         reply, added = await store.do(lambda _: answer(store.table, read, message, store.now_s))
         await self._apply_new(signed.note.act for signed in added)
         if isinstance(reply, messages.NoteNames) and not reply.groups:
@@ -434,7 +441,8 @@ class NoteExchange:
         The time limit restarts as long as notes are arriving or being applied, as after years
         offline.
         """
-        links, missed_s = self._control_links(), self._missed_s()
+        links = self._control_links()
+        missed_s = self._missed_s()
         if max(self._caught_up_s, self._gave_up_s) >= missed_s:
             return
         self.contact(link.peer for link in links)
@@ -467,7 +475,7 @@ class NoteExchange:
         if self.store.table.signed_by(signer) <= MAX_NOTES_PER_MEMBER:
             return []
         members = self._context.roster.members()
-        return [node for node, each in members.items() if not each.takes_many_notes]
+        return [node for node, member in members.items() if not member.takes_many_notes]
 
     def _control_links(self) -> list[Link]:
         """The control links with clinics. Other members have no notes."""

@@ -49,7 +49,8 @@ class NoteStore(SqliteStore):
             self.is_new |= self._was_damaged
         except IndexDamaged:
             set_aside(path)
-            self.table, self.is_new = self._load(), True
+            self.table = self._load()
+            self.is_new = True
         self.withdrawals = 0
         """Erasures, restrictions and opt-outs that this node has signed since its start."""
 
@@ -137,7 +138,8 @@ class NoteStore(SqliteStore):
 
         Notes of former members and founders count, too, so that the order of arrival is irrelevant.
         """
-        mesh, founders = self._identity.mesh, tuple(self._identity.roster.ever_founders)
+        mesh = self._identity.mesh
+        founders = tuple(self._identity.roster.ever_founders)
         return lambda packed: study_notes.read_note(
             packed, mesh, founders, self._crypto.ever_signed
         )
@@ -161,7 +163,8 @@ class NoteStore(SqliteStore):
         Raises:
             LocalFault: the signer has reached the limit of notes.
         """
-        by, founder = self.signer(as_founder=as_founder), self._identity.founder
+        by = self.signer(as_founder=as_founder)
+        founder = self._identity.founder
 
         def sign(context: bytes, body: bytes) -> bytes:
             if not as_founder:

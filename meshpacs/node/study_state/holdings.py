@@ -26,12 +26,18 @@ class Holdings(Frozen):
 
     def elsewhere(self, node: NodeId) -> set[tuple[str, Content]]:
         """The instances that members other than `node` have."""
-        return contents_of(e for holder, some in self.held.items() if holder != node for e in some)
+        return contents_of(
+            entry for holder, some in self.held.items() if holder != node for entry in some
+        )
 
     def only_at(self, node: NodeId) -> tuple[InstanceEntry, ...]:
         """The instances that only the member `node` has."""
         others = self.elsewhere(node)
-        return tuple(e for e in self.held.get(node, ()) if (e.sop_uid, e.content) not in others)
+        return tuple(
+            entry
+            for entry in self.held.get(node, ())
+            if (entry.sop_uid, entry.content) not in others
+        )
 
 
 async def ask_holdings(

@@ -32,7 +32,7 @@ def still_lost(context: NodeContext, notes: NoteStore, unkept: Collection[str]) 
 def _is_erased(store: NoteStore, study_uid: str) -> bool:
     """Whether a whole study is erased. After the erasure of a series, the rest can be lost."""
     erasures = store.table.notes.erasures(store.digest(study_uid))
-    return any(each.note.act in ERASURES and not parts_of(each.note) for each in erasures)
+    return any(erasure.note.act in ERASURES and not parts_of(erasure.note) for erasure in erasures)
 
 
 class LostStudies(Component):
@@ -74,7 +74,8 @@ class LostStudies(Component):
 
     def _matching(self, query: Query, asker: NodeId | None) -> dict[str, Record]:
         """The studies that match in all attributes that are still known."""
-        archive, unkept = self._context.archive, self._unkept()
+        archive = self._context.archive
+        unkept = self._unkept()
         begun, ended = archive.transactions
         lost = dict.fromkeys(still_lost(self._context, self._notes, unkept))
         lost |= archive.lost_studies(RECORDS)
@@ -98,8 +99,9 @@ class LostStudies(Component):
 
     def _withdrawn(self, study_uid: str, asker: NodeId | None) -> bool:
         """Whether a study is erased, or restricted to a clinic other than the one that asks."""
-        notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
+        notes = self._notes.table.notes
+        digest = self._notes.digest(study_uid)
         restrictions = notes.restrictions(digest)
         return _is_erased(self._notes, study_uid) or any(
-            asker is not None or notes.hides(each) for each in restrictions
+            asker is not None or notes.hides(restriction) for restriction in restrictions
         )

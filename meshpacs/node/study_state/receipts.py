@@ -19,17 +19,18 @@ class Receipts:
         self._name_of = cache(context.name_of)
         self._outdated = context.outdated_members()
         members = context.roster.members()
-        self._no_batches = {node for node, each in members.items() if not each.takes_batches}
+        self._no_batches = {node for node, member in members.items() if not member.takes_batches}
         self._overfull = cache(exchange.overfull)
 
     def of(self, erasure: SignedNote, node: NodeId) -> ReceiptView:
         """A member's receipt for an erasure, or why there is none."""
-        table, name = self._exchange.store.table, self._name_of(node)
+        table = self._exchange.store.table
+        name = self._name_of(node)
         if (receipt := table.notes.receipt(erasure, node)) is not None:
             note = receipt.note
             has_own = note.reason == OWN_PART
             restrictions = table.notes.restrictions(erasure.note.about) if has_own else ()
-            shows = has_own and all(each.note.by != node for each in restrictions)
+            shows = has_own and all(restriction.note.by != node for restriction in restrictions)
             had_no_copy = has_own and note.act == Act.DELETED and not note.number
             state = ReceiptState.HEARD if had_no_copy else ReceiptState(note.act)
             return ReceiptView(node, name, state, note.number, note.at_s * SECOND, shows)

@@ -74,7 +74,8 @@ class StudyStates(Component):
 
     async def only_at(self, node: NodeId, found: dict[str, None]) -> bool:
         """Collect the studies that would lose instances with a member. False: there may be more."""
-        members, answers = self._context.roster.members(), list[Rows]()
+        members = self._context.roster.members()
+        answers = list[Rows]()
 
         def collect(rows: Rows, statuses: Statuses) -> bool:
             staying = {one for one, member in members.items() if not member.retired}
@@ -94,8 +95,8 @@ class StudyStates(Component):
     def restricted_by(self, node: NodeId) -> int:
         """The number of studies that a member has restricted, and that no query finds."""
         notes = self._notes.table.notes
-        own = (each for each in notes.all(study_notes.Act.RESTRICT) if each.note.by == node)
-        return len({each.note.about for each in own if notes.ended_s(each) is None})
+        own = (signed for signed in notes.all(study_notes.Act.RESTRICT) if signed.note.by == node)
+        return len({signed.note.about for signed in own if notes.ended_s(signed) is None})
 
     async def of(self, study_uid: str, holdings: Holdings | None = None) -> StudyStateView:
         """The state of a study. The members are asked, unless their `holdings` are given.
@@ -104,18 +105,20 @@ class StudyStates(Component):
             LocalFault: nobody who answered knows the study.
             Unavailable: the mesh could not be asked.
         """
-        context, ownership = self._context, self._ownership
+        context = self._context
+        ownership = self._ownership
         holdings = holdings or await self.holdings(study_uid)
         leases = await self.leases(study_uid)
         await self._ask_manifests(study_uid, holdings.held.keys() - {context.node})
         origins, parts = await context.executor.read(
             lambda: (ownership.origins(study_uid), ownership.parts(study_uid))
         )
-        notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
+        notes = self._notes.table.notes
+        digest = self._notes.digest(study_uid)
         decided = [
-            each
-            for each in notes.about(digest, *study_notes.WITHDRAWALS)
-            if notes.state(each) is study_notes.ErasureState.APPLIES or notes.hides(each)
+            signed
+            for signed in notes.about(digest, *study_notes.WITHDRAWALS)
+            if notes.state(signed) is study_notes.ErasureState.APPLIES or notes.hides(signed)
         ]
         if not (parts or leases or decided or holdings.held or holdings.lost_at):
             silent = ", ".join(self._names(holdings.unheard))
@@ -129,9 +132,9 @@ class StudyStates(Component):
         owners = {owner: len(entries) for owner, entries in parts.items()}
         if not owners and leases is not None:  # the manifests were lost with the disk
             owners[ownership.owner_of(leases.origin)] = leases.instances
-        held = {e.sop_uid: e for some in holdings.held.values() for e in some}
-        entries = {e.sop_uid: e for some in parts.values() for e in some} | held
-        restricted = any(each.note.act == study_notes.Act.RESTRICT for each in decided)
+        held = {entry.sop_uid: entry for some in holdings.held.values() for entry in some}
+        entries = {entry.sop_uid: entry for some in parts.values() for entry in some} | held
+        restricted = any(signed.note.act == study_notes.Act.RESTRICT for signed in decided)
         if restricted and leases is not None and len(owners) == 1:  # no copy counts or is made
             own = tuple(copy for copy in leases.copies if copy.node == context.node in owners)
             leases = replace(leases, copies=own, wanted=1, plan="")
@@ -152,7 +155,8 @@ class StudyStates(Component):
             origin=None if first is None else ownership.owner_of(first),
             decider=leases.decider if leases else None,
             instances=instances,
-            bytes=sum(e.size_bytes for e in entries.values()) or (leases.bytes if leases else 0),
+            bytes=sum(entry.size_bytes for entry in entries.values())
+            or (leases.bytes if leases else 0),
             wanted=known.wanted if (known := used or leases) else 0,
             copies=tuple(copies[node] for node in sorted(copies)),
             plan=leases.plan if leases else "",
@@ -165,7 +169,7 @@ class StudyStates(Component):
             lost_at=self._names(holdings.lost_at),
             restricted_by=self._signers(decided, study_notes.Act.RESTRICT),
             erased_by=self._signers(decided, study_notes.Act.ERASE),
-            erased=len({name for each in decided for name in study_notes.parts_of(each.note)}),
+            erased=len({name for signed in decided for name in study_notes.parts_of(signed.note)}),
             held_by=self._signers(notes.holds(digest), study_notes.Act.HOLD),
             waiting=self._names(waiting),
             kept_until=await self.kept_until(study_uid) if context.node in owners else "",
@@ -182,7 +186,8 @@ class StudyStates(Component):
         entries: Mapping[str, InstanceEntry],
     ) -> dict[NodeId, CopyView]:
         """The copies with a lease, corrected by the answers, and those without one."""
-        context, now_us = self._context, self._context.clock.wall()
+        context = self._context
+        now_us = self._context.clock.wall()
         members = context.roster.members()
         copies = {copy.node: copy for copy in (leases.copies if leases else ())}
         for node in {*copies, *holdings.held, *holdings.lost_at}:
@@ -220,18 +225,20 @@ class StudyStates(Component):
         self, decided: Iterable[study_notes.SignedNote]
     ) -> tuple[dict[NodeId, CopyView], list[NodeId]]:
         """The copies that are hidden and not deleted yet, and the members that may show theirs."""
-        context, hidden, waiting = self._context, {}, []
+        context = self._context
+        hidden = {}
+        waiting = []
         receipts = Receipts(context, self._exchange)
-        for each in decided:
+        for signed in decided:
             for node in (context.node, *context.other_archives()):
-                receipt = receipts.of(each, node)
+                receipt = receipts.of(signed, node)
                 if receipt.state is ReceiptState.HIDDEN:
                     hidden[node] = CopyView(
                         node, receipt.name, CopyState.HIDDEN, 0, receipt.instances, receipt.at_us
                     )
                 elif receipt.state in (ReceiptState.POSTPONED, ReceiptState.UNSUPPORTED) or (
                     # Only the signer compares notes with all at once, so only it knows this.
-                    receipt.state is ReceiptState.OPEN and each.note.by == context.node
+                    receipt.state is ReceiptState.OPEN and signed.note.by == context.node
                 ):
                     waiting.append(node)
         return hidden, waiting
@@ -250,9 +257,9 @@ class StudyStates(Component):
         """
         acts = study_notes.ERASURES if act is study_notes.Act.ERASE else (act,)
         found = (
-            each.note
-            for each in notes
-            if each.note.act in acts and not study_notes.parts_of(each.note)
+            signed.note
+            for signed in notes
+            if signed.note.act in acts and not study_notes.parts_of(signed.note)
         )
         return self._names(note.by for note in found)
 

@@ -52,7 +52,7 @@ def entry_files(home: Home) -> list[EntryFile]:
     """All entries. The worklist reports files that cannot be used."""
     found = []
     with suppress(OSError), os.scandir(home.scheduled) as files:
-        for file in sorted(files, key=lambda each: each.name):
+        for file in sorted(files, key=lambda path: path.name):
             if file.name.endswith(".json"):
                 with suppress(OSError, ValueError, msgspec.DecodeError, LookupError, TypeError):
                     at = file.stat()
@@ -67,7 +67,8 @@ def _read(path: str, version: tuple[int, int, int]) -> EntryFile:
     The cache is needed because each new entry is compared with all others.
     """
     at = msgspec.json.decode(Path(path).read_bytes())
-    number, issuer = at["PatientID"], at.get("IssuerOfPatientID", "")
+    number = at["PatientID"]
+    issuer = at.get("IssuerOfPatientID", "")
     patient = StudyPatient(number, issuer, at["PatientName"], at["PatientBirthDate"])
     date = at["ScheduledProcedureStepSequence"][0]["ScheduledProcedureStepStartDate"]
     if MODIFIED in at:
@@ -106,7 +107,10 @@ async def reconcile_entries(home: Home, resolver: Resolver) -> None:
     Otherwise the correction would also apply to the images of the patient who is still to come.
     """
     entries = await trio.to_thread.run_sync(entry_files, home)
-    rows = [(e, Subject(e.study_uid, e.patient, e.changed_s, e.date)) for e in entries]
+    rows = [
+        (entry, Subject(entry.study_uid, entry.patient, entry.changed_s, entry.date))
+        for entry in entries
+    ]
     if outcomes := await resolver.resolve(rows):
         await trio.to_thread.run_sync(_apply, home, outcomes)
 

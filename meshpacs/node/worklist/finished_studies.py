@@ -16,13 +16,13 @@ async def steps_of_study(
     return [
         await performed.view(step)
         for step in await performed.with_patient_id(patient_id)
-        if any(names & {each.study_uid, each.accession} for each in step.orders)
+        if any(names & {order.study_uid, order.accession} for order in step.orders)
     ]
 
 
 def finishing_pause_us(steps: Sequence[PerformedView], quiet_s: float) -> Micros:
     """The time without a new image after which a study with these steps is finished."""
     quiet_us = round(quiet_s * SECOND)
-    if any(each.missing or not each.state.final for each in steps):
+    if any(step.missing or not step.state.final for step in steps):
         return max(quiet_us, STEP_WAIT_US)
-    return 0 if any(each.listed for each in steps) else quiet_us
+    return 0 if any(step.listed for step in steps) else quiet_us

@@ -106,8 +106,11 @@ class PerformedStep(Frozen):
 
     def keys(self) -> set[str]:
         """The step's digests. Without a scheduled step's ID they match by order and modality."""
-        number, modality = self.patient.number, f"\\{self.modality}"
-        return {key for each in self.orders for key in each.keys(number, each.step_id or modality)}
+        number = self.patient.number
+        modality = f"\\{self.modality}"
+        return {
+            key for order in self.orders for key in order.keys(number, order.step_id or modality)
+        }
 
 
 class ScheduledStep(Frozen):
@@ -142,17 +145,17 @@ decode_step = msgspec.json.Decoder(PerformedStep).decode
 
 def read_progress(file: Path, scheduled: Sequence[ScheduledStep]) -> list[Progress]:
     """The progress of each scheduled step. Blocks."""
-    keys = [each.keys() for each in scheduled]
+    keys = [step.keys() for step in scheduled]
     among = "IN (SELECT value FROM json_each(?))"
     try:
         with closing(sqlite3.connect(file, timeout=2.0)) as con:
             documents = con.execute(
                 f"SELECT document FROM steps WHERE patient_id {among} ORDER BY rowid",  # noqa: S608
-                (json.dumps([each.patient.number for each in scheduled]),),
+                (json.dumps([step.patient.number for step in scheduled]),),
             ).fetchall()
             rows = con.execute(
                 f"SELECT key, state, at_s FROM ended WHERE key {among}",  # noqa: S608
-                (json.dumps([key for each in keys for key in each]),),
+                (json.dumps([key for step_keys in keys for key in step_keys]),),
             )
             ended = {key: (State(state), at_s) for key, state, at_s in rows}
     except sqlite3.Error as error:  # a worklist with too many entries is better than none
@@ -164,11 +167,11 @@ def read_progress(file: Path, scheduled: Sequence[ScheduledStep]) -> list[Progre
             by_key.setdefault(key, []).append(step)
     return [
         _progress(
-            each,
+            entry,
             {step for key in own for step in by_key.get(key, ())},
             [ended[key] for key in own if key in ended],
         )
-        for each, own in zip(scheduled, keys, strict=True)
+        for entry, own in zip(scheduled, keys, strict=True)
     ]
 
 
@@ -176,13 +179,17 @@ def _progress(
     scheduled: ScheduledStep, found: set[PerformedStep], ended: list[tuple[State, float]]
 ) -> Progress:
     steps = [
-        e for e in found if compare(e.patient, scheduled.patient, Ids.ONE_ISSUER).is_id_confirmed
+        step
+        for step in found
+        if compare(step.patient, scheduled.patient, Ids.ONE_ISSUER).is_id_confirmed
     ]
-    steps.sort(key=lambda each: (each.start_date, each.start_time, each.changed_s))
+    steps.sort(key=lambda step: (step.start_date, step.start_time, step.changed_s))
     states = {
         state
         for state, at_s in (*ended, *((s.state, s.changed_s) for s in steps if not s.wrong_entry))
         if state is not State.DISCONTINUED or not scheduled.was_postponed(at_s)
     }
     first = (State.IN_PROGRESS, State.COMPLETED, State.DISCONTINUED)
-    return Progress(next((each for each in first if each in states), State.SCHEDULED), tuple(steps))
+    return Progress(
+        next((state for state in first if state in states), State.SCHEDULED), tuple(steps)
+    )

@@ -26,7 +26,8 @@ class OrderedStudy(NamedTuple):
 
     @classmethod
     def of(cls, record: Record) -> "OrderedStudy":
-        uid, accession = stripped_text(record, STUDY_INSTANCE_UID), stripped_text(record, ACCESSION)
+        uid = stripped_text(record, STUDY_INSTANCE_UID)
+        accession = stripped_text(record, ACCESSION)
         return cls(uid, accession, patient_in(record), stripped_text(record, SEX))
 
 
@@ -46,15 +47,18 @@ class OrderedStudies(Component):
         return [
             *await self._practice.order_numbers(),
             *((uid, "", "") for uid in await self._performed.study_uids()),
-            *((e.study_uid, e.accession, e.patient.number) for e in entries),
-            *((e.study_uid, e.accession, e.patient.number) for e in others),
+            *((entry.study_uid, entry.accession, entry.patient.number) for entry in entries),
+            *((order.study_uid, order.accession, order.patient.number) for order in others),
         ]
 
     async def in_worklist(self) -> list[OrderedStudy]:
         """The studies of all worklist entries."""
         entries = await trio.to_thread.run_sync(entry_files, self._home)
         others = await self.in_worklist_folder() if self.in_worklist_folder else ()
-        own = (OrderedStudy(e.study_uid, e.accession, e.patient, e.sex) for e in entries)
+        own = (
+            OrderedStudy(entry.study_uid, entry.accession, entry.patient, entry.sex)
+            for entry in entries
+        )
         return [*own, *others]
 
     async def ordered_for(self, number: str) -> list[tuple[float, StudyPatient]]:
@@ -89,7 +93,11 @@ class OrderedStudies(Component):
             return True
         placed = await self._practice.orders_for(uid, accession)
         orders = [
-            *(OrderedStudy(e.study_uid, e.accession, e.patient) for e in placed if not e.cancelled),
+            *(
+                OrderedStudy(order.study_uid, order.accession, order.patient)
+                for order in placed
+                if not order.cancelled
+            ),
             *await self.in_worklist(),
         ]
         return any(

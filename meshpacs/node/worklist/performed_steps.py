@@ -213,8 +213,8 @@ class PerformedSteps(Component):
             return
         steps = await self.of_studies(await resolver.decided(studies))
         steps += await self._select(f"patient_id {_AMONG}", json.dumps(resolver.erased_ids()))
-        found = await resolver.resolve([(each, _subject(each)) for each in steps])
-        await self.remove([each for each in found if found[each] is Outcome.ERASED])
+        found = await resolver.resolve([(step, _subject(step)) for step in steps])
+        await self.remove([step for step in found if found[step] is Outcome.ERASED])
 
     # ------------------------------------------------------------ reading
 
@@ -240,17 +240,23 @@ class PerformedSteps(Component):
     async def wrong_entries(self) -> set[tuple[str, str]]:
         """The Study Instance UID and Patient ID of each entry that was chosen by mistake."""
         steps = await self._select(f"study_uid > ? AND {IS_WRONG_ENTRY}", "")
-        return {(each.study_uid, step.patient.number) for step in steps for each in step.orders}
+        return {(order.study_uid, step.patient.number) for step in steps for order in step.orders}
 
     async def is_wrong_entry(self, study_uid: str, accession: str, patient_id: str) -> bool:
         """Whether a study has images that were made from another patient's worklist entry."""
         steps = await self.with_patient_id(patient_id)
-        if not (own := [e for e in steps if any(o.study_uid == study_uid for o in e.orders)]):
+        if not (
+            own := [step for step in steps if any(o.study_uid == study_uid for o in step.orders)]
+        ):
             own = [
-                e for e in steps if accession and any(o.accession == accession for o in e.orders)
+                step
+                for step in steps
+                if accession and any(o.accession == accession for o in step.orders)
             ]
-        views = [await self.view(each) for each in own if each.wrong_entry]
-        are_left = any(e.listed > e.missing + e.removed + e.other_patient for e in views)
+        views = [await self.view(step) for step in own if step.wrong_entry]
+        are_left = any(
+            view.listed > view.missing + view.removed + view.other_patient for view in views
+        )
         return are_left or len(views) == len(own) > 0
 
     async def with_patient_id(self, number: str) -> list[PerformedStep]:
@@ -283,7 +289,8 @@ class PerformedSteps(Component):
 
     async def _count(self, step: PerformedStep) -> tuple[int, int, int, int]:
         """The counts of `PerformedView`. Remembers which instances are in the archive."""
-        context, store = self._context, self._store
+        context = self._context
+        store = self._store
 
         def read(con: Connection) -> tuple[set[str], set[str]]:
             row = con.execute("SELECT listed, seen FROM steps WHERE uid = ?", (step.uid,))
@@ -298,8 +305,10 @@ class PerformedSteps(Component):
             patients = ((replace(patient_in(record), study_uid=""), uids) for record, uids in found)
             other = sum(
                 len(uids)
-                for each, uids in patients
-                if not any(compare(each, own, Ids.ONE_ISSUER).is_probable for own in step.spellings)
+                for patient, uids in patients
+                if not any(
+                    compare(patient, own, Ids.ONE_ISSUER).is_probable for own in step.spellings
+                )
             )
             # An instance may be rejected before it is listed, or hidden as soon as it arrives.
             erased = self._notes.erased(step.orders[0].study_uid, context.node, restricted=False)

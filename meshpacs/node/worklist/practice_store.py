@@ -282,7 +282,7 @@ class PracticeStore(Component):
 
     async def note_handled(self, *digests: bytes) -> None:
         """Remember a message. Call it after its effect, which a crash may therefore repeat."""
-        rows = [(each, self.now_s() + KEPT_S) for each in digests]
+        rows = [(digest, self.now_s() + KEPT_S) for digest in digests]
         await self._store.execute_many("REPLACE INTO handled VALUES (?, ?)", rows)
 
     async def forget_handled(self, *digests: bytes) -> None:
@@ -355,7 +355,7 @@ class PracticeStore(Component):
 
     async def orders(self) -> list[PlacedOrder]:
         """All orders that are not cancelled."""
-        return [each for each in await self._select(PlacedOrder, "orders") if not each.cancelled]
+        return [order for order in await self._select(PlacedOrder, "orders") if not order.cancelled]
 
     async def order_numbers(self) -> list[tuple[str, str, str]]:
         """The Study Instance UID, accession number and Patient ID of each order that stands."""
@@ -373,7 +373,7 @@ class PracticeStore(Component):
         """The orders of any sender with these numbers, including cancelled ones."""
         source = "orders WHERE placer = ? OR filler = ?"
         found = await self._select(PlacedOrder, source, numbers.placer, numbers.filler)
-        return [each for each in found if each.numbers.agree_with(numbers)]
+        return [order for order in found if order.numbers.agree_with(numbers)]
 
     async def orders_of(self, patient_id: str) -> list[PlacedOrder]:
         """The orders with this Patient ID of any issuer, including cancelled ones."""
@@ -401,7 +401,8 @@ class PracticeStore(Component):
 
     async def keep_refused(self, message: RefusedMessage, data: bytes, fault: MeshError) -> bool:
         """Keep a message for staff, only once if it is repeated. False: too many are waiting."""
-        name, now_s = message.name, self.now_s()
+        name = message.name
+        now_s = self.now_s()
         refused = replace(message, reason=_reason(fault))
 
         def work(con: Connection) -> bool:
@@ -418,14 +419,20 @@ class PracticeStore(Component):
     async def refused(self) -> list[RefusedMessage]:
         """The waiting messages, the oldest first."""
         found = await self._select(RefusedMessage, "refused")
-        return [replace(each, reason=from_stored(each.reason)) for each in found]
+        return [replace(message, reason=from_stored(message.reason)) for message in found]
 
     async def refused_patients(self, patient_id: str) -> set[StudyPatient]:
         """The patients with an ID in the waiting messages, except in reports."""
-        found, quoted = [], msgspec.json.encode(patient_id)
+        found = []
+        quoted = msgspec.json.encode(patient_id)
         for table in ("refused", "counted"):
             found += await self._select(RefusedMessage, f"{table} WHERE instr(document, ?)", quoted)
-        return {p for e in found for p in e.patients if p.number == patient_id and not e.is_report}
+        return {
+            p
+            for message in found
+            for p in message.patients
+            if p.number == patient_id and not message.is_report
+        }
 
     async def is_refused(self, name: str) -> bool:
         return bool(await self._rows("SELECT 1 FROM refused WHERE name = ?", name))
@@ -462,7 +469,9 @@ class PracticeStore(Component):
 
     async def keep_announcements(self, needed: Collection[Announcement]) -> None:
         """Keep announcements for the full time, since a study of their patient has arrived."""
-        if rows := [(each.received_s + KEPT_S, each.name) for each in needed if not each.former]:
+        if rows := [
+            (change.received_s + KEPT_S, change.name) for change in needed if not change.former
+        ]:
             update = "UPDATE announcements SET expires_s = ?1 WHERE name = ?2 AND expires_s < ?1"
             await self._store.execute_many(update, rows)
 
@@ -478,22 +487,30 @@ class PracticeStore(Component):
         return await self._select(Announcement, source, patient_id)
 
     async def announced_ids(self) -> set[str]:
-        return {each for (each,) in await self._rows("SELECT DISTINCT old_id FROM announcements")}
+        return {
+            old_id for (old_id,) in await self._rows("SELECT DISTINCT old_id FROM announcements")
+        }
 
     async def forget_change(self, source: Source, patient_id: str, until_s: float) -> None:
         """Remove the changes of a patient that were announced until a time."""
         select = "SELECT name FROM new_ids WHERE name = ? AND sent_s <= ?"
         rows = await self._rows(select, name_for("new ID", source, patient_id), until_s)
-        earlier = [e.name for e in await self.announcements(patient_id) if e.received_s <= until_s]
+        earlier = [
+            change.name
+            for change in await self.announcements(patient_id)
+            if change.received_s <= until_s
+        ]
         await self.remove([*earlier, *(name for (name,) in rows)])
 
     async def set_proposals(self, patient_id: str, proposals: Collection[Proposal]) -> None:
         """Replace the proposals for a Patient ID."""
         stored = await self._select(Proposal, f"proposals WHERE {_OLD_ID} = ?", patient_id)
-        for new in (each for each in proposals if each not in stored):
+        for new in (proposal for proposal in proposals if proposal not in stored):
             row = new.name, new.received_s + KEPT_S, msgspec.json.encode(new)
             await self._store.execute("REPLACE INTO proposals VALUES (?, ?, ?)", *row)
-        await self.remove({each.name for each in stored} - {each.name for each in proposals})
+        await self.remove(
+            {proposal.name for proposal in stored} - {proposal.name for proposal in proposals}
+        )
 
     async def proposals(self) -> list[Proposal]:
         return await self._select(Proposal, "proposals")
@@ -513,7 +530,7 @@ class PracticeStore(Component):
         uids, numbers = map(json.dumps, ([*await resolver.decided(studies)], resolver.erased_ids()))
         source = f"orders WHERE study_uid {among} OR patient_id {among}"
         orders = await self._select(PlacedOrder, source, uids, numbers)
-        rows = [(each.name, _subject_of(each)) for each in orders]
+        rows = [(order.name, _subject_of(order)) for order in orders]
         select = (
             f"SELECT name, expires_s, study_uid, '' FROM reports WHERE study_uid {among} UNION ALL"
             f" SELECT name, expires_s, '', patient_id FROM new_ids WHERE patient_id {among}"
@@ -525,10 +542,12 @@ class PracticeStore(Component):
         for change in await self._select(Announcement, source, numbers, numbers):
             renamed = replace(change.new, number=change.old.number)
             named = change.old, change.new, renamed, *change.former
-            rows += ((change.name, Subject("", each, change.received_s)) for each in named)
+            rows += ((change.name, Subject("", patient, change.received_s)) for patient in named)
         for proposal in await self.proposals():
             patients = proposal.old, proposal.new
-            rows += ((proposal.name, Subject("", each, proposal.received_s)) for each in patients)
+            rows += (
+                (proposal.name, Subject("", patient, proposal.received_s)) for patient in patients
+            )
         for message in (*await self.refused(), *await self._select(RefusedMessage, "counted")):
             for patient in await self._patients_in(message, resolver):
                 subject = Subject(
@@ -541,7 +560,7 @@ class PracticeStore(Component):
                 rows.append((message.name, subject))
         found = await resolver.resolve(rows)
         await self.remove([name for name in found if found[name] is Outcome.ERASED])
-        for order in (each for each in orders if found.get(each.name) is Outcome.REASSIGNED):
+        for order in (order for order in orders if found.get(order.name) is Outcome.REASSIGNED):
             await self._detach(order)
 
     async def _patients_in(self, message: RefusedMessage, resolver: Resolver) -> list[StudyPatient]:
@@ -563,7 +582,7 @@ class PracticeStore(Component):
 
         def work(con: Connection) -> None:
             rows = con.execute("SELECT document FROM orders WHERE name = ?", (order.name,))
-            if [msgspec.json.decode(each, type=PlacedOrder) for (each,) in rows] == [order]:
+            if [msgspec.json.decode(document, type=PlacedOrder) for (document,) in rows] == [order]:
                 update = "UPDATE orders SET study_uid = ?, document = ? WHERE name = ?"
                 con.execute(update, (new.study_uid, msgspec.json.encode(new), order.name))
 

@@ -14,12 +14,21 @@ from meshpacs.common.structs import Frozen
 
 Json = Mapping[str, Any]
 
-STATE, TRANSACTION_UID, SOP_CLASS, SOP_UID = "00741000", "00081195", "00080016", "00080018"
+STATE = "00741000"
+TRANSACTION_UID = "00081195"
+SOP_CLASS = "00080016"
+SOP_UID = "00080018"
 AFFECTED_UID = "00001000"
-READINESS, PROGRESS, PERFORMED = "00404041", "00741002", "00741216"
-REASON, REASON_CODES = "00741238", "0074100E"
-STATIONS, PERFORMERS = "00404025", "00404034"
-MODIFIED, WORKLIST_LABEL, CANCELED_AT = "00404010", "00741202", "00404052"
+READINESS = "00404041"
+PROGRESS = "00741002"
+PERFORMED = "00741216"
+REASON = "00741238"
+REASON_CODES = "0074100E"
+STATIONS = "00404025"
+PERFORMERS = "00404034"
+MODIFIED = "00404010"
+WORKLIST_LABEL = "00741202"
+CANCELED_AT = "00404052"
 
 DEFAULT_LABEL = {"vr": "LO", "Value": ["meshpacs"]}
 """The Worklist Label of a work item that has none (table CC.2.5-3)."""
@@ -111,7 +120,8 @@ def _with(item: Json, tag: str, vr: str, value: str) -> Json:
 
 
 def _state_event(item: Json) -> Event:
-    tags, values = (STATE, READINESS, REASON, REASON_CODES), {**item, **_progress(item)}
+    tags = (STATE, READINESS, REASON, REASON_CODES)
+    values = {**item, **_progress(item)}
     return Event(EventType.STATE, {tag: values[tag] for tag in tags if tag in values})
 
 
@@ -150,7 +160,7 @@ def _without_deep(item: Json, depth: int) -> dict[str, Any]:
     for tag, attribute in item.items():
         if isinstance(attribute, dict) and attribute.get("vr") == "SQ" and attribute.get("Value"):
             items = attribute["Value"] if depth < MAX_SEQUENCE_DEPTH else ()
-            inner = [_without_deep(each, depth + 1) for each in items if isinstance(each, dict)]
+            inner = [_without_deep(item, depth + 1) for item in items if isinstance(item, dict)]
             result[tag] = {"vr": "SQ", "Value": inner}
     return result
 

@@ -37,7 +37,8 @@ WORKLIST = "1.2.840.10008.5.1.4.34.5"
 FILTERED_WORKLIST = "1.2.840.10008.5.1.4.34.5.1"
 """Subscriptions to this UID are for the work items that match a filter."""
 
-STUDY_UID, INPUTS = "0020000D", "00404021"
+STUDY_UID = "0020000D"
+INPUTS = "00404021"
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS items (
@@ -119,7 +120,8 @@ class WorkItems(SqliteStore):
             # One after another: all together may need more memory than the node has.
             rows = con.execute("SELECT document FROM items ORDER BY uid")
             every = (msgspec.json.decode(document) for (document,) in rows)
-            first, last = min(offset, MAX_WORK_ITEMS), min(offset + limit, MAX_WORK_ITEMS)
+            first = min(offset, MAX_WORK_ITEMS)
+            last = min(offset + limit, MAX_WORK_ITEMS)
             found = filter(matches, every)
             return tuple(islice(found, first, last)), sum(1 for _ in found)
 
@@ -152,7 +154,8 @@ class WorkItems(SqliteStore):
                 item = _read(con, uid)
                 old = _subject(item, 0).patient
                 if old.number == number and (new := change(old)) != old:
-                    before, after = _patient_attributes(old), _patient_attributes(new)
+                    before = _patient_attributes(old)
+                    after = _patient_attributes(new)
                     _write(con, uid, {**item, **{t: v for t, v in after.items() if v != before[t]}})
 
         if self.exists:
@@ -179,7 +182,8 @@ class WorkItems(SqliteStore):
                 if outcome is Outcome.ERASED:
                     con.execute("DELETE FROM items WHERE uid = ?", (uid,))
                     continue
-                old, patient = subjects[uid].study_uid, subjects[uid].patient
+                old = subjects[uid].study_uid
+                patient = subjects[uid].patient
                 con.execute(
                     "UPDATE items SET document = CAST(replace(document, ?, ?) AS BLOB)"
                     " WHERE uid = ?",
@@ -210,18 +214,20 @@ class WorkItems(SqliteStore):
             if uid in (WORKLIST, FILTERED_WORKLIST):
                 _subscribe(con, title, uid, lock=lock, words=words)
                 rows = con.execute("SELECT uid, document FROM items").fetchall()
-                every = ((each, msgspec.json.decode(document)) for each, document in rows)
+                every = ((item_uid, msgspec.json.decode(document)) for item_uid, document in rows)
                 found = {
-                    each: item for each, item in every if uid == WORKLIST or matches(words, item)
+                    item_uid: item
+                    for item_uid, item in every
+                    if uid == WORKLIST or matches(words, item)
                 }
             else:
                 found = {uid: _read(con, uid)}
-            for each in found:
-                _subscribe(con, title, each, lock=lock)
+            for item_uid in found:
+                _subscribe(con, title, item_uid, lock=lock)
             return found if lock or uid in found else {}
 
-        for each, item in (await self.do(work)).items():
-            self._tell([title], each, events_of_new(item))
+        for item_uid, item in (await self.do(work)).items():
+            self._tell([title], item_uid, events_of_new(item))
 
     async def unsubscribe(self, title: str, uid: str, *, only_new: bool = False) -> None:
         """End a subscription.
@@ -266,7 +272,8 @@ class WorkItems(SqliteStore):
 
 def _subject(item: Json, changed_s: int) -> Subject:
     """An item's patient, and its study, or else that of its first input."""
-    name, first_input = first_value(item, "00100010"), first_value(item, INPUTS)
+    name = first_value(item, "00100010")
+    first_input = first_value(item, INPUTS)
     groups = name.values() if isinstance(name, dict) else [name]
     number, issuer, born, study_uid, start = (
         str(first_value(item, tag) or "").strip()

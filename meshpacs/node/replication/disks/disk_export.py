@@ -96,8 +96,10 @@ class DiskExport(Component):
         Raises:
             LocalFault: it cannot; the error says why.
         """
-        context, receiver = self._context, self._receiver
-        member, name = context.roster.members().get(receiver), context.names()[receiver]
+        context = self._context
+        receiver = self._receiver
+        member = context.roster.members().get(receiver)
+        name = context.names()[receiver]
         allowed = context.own_allowed_holders()
         if member is None:
             raise LocalFault(f"{name} is suspended.", "`meshpacs status` says why.")
@@ -145,7 +147,7 @@ class DiskExport(Component):
         ):
             self._not_done.append(NotDone("", reason, count, is_fault=False))
         losses = await self._context.executor.read(self._context.archive.losses)
-        partial = self._on_disk & {each.study_uid for each in losses}
+        partial = self._on_disk & {loss.study_uid for loss in losses}
         self._not_done += (NotDone(study_uid, PARTIAL) for study_uid in partial)
         view = DiskExportView(
             folder=folder.path,
@@ -174,7 +176,8 @@ class DiskExport(Component):
 
     def _open_folder(self) -> DiskFolder:
         """Continue the folder of an earlier export, or create one."""
-        identity, roster = self._context.stored_identity.identity, self._context.roster
+        identity = self._context.stored_identity.identity
+        roster = self._context.roster
         crypto = RosterCrypto(identity, roster)
         list(self._disk.iterdir())  # raises if the folder is missing
         self._on_own_disk = is_on_own_disk(self._disk, self._context.home)
@@ -202,7 +205,8 @@ class DiskExport(Component):
     # ------------------------------------------------------------ which studies
 
     async def _plan(self, folder: DiskFolder, present: set[str], *, every: bool) -> _Plan:
-        receiver, node = self._receiver, self._context.node
+        receiver = self._receiver
+        node = self._context.node
         hours = self._contacts.hours()
         # The space of an offline receiver is unknown; it may have no internet yet.
         space = self._contacts.spaces.get(receiver, Space(ANY_BYTES, 0))
@@ -308,7 +312,8 @@ class DiskExport(Component):
         self._not_done.append(NotDone(study_uid, reason, is_fault=False))
 
     async def _note_written(self, folder: DiskFolder, study_uid: str) -> None:
-        name, now_s = folder.path.name, self._context.clock.wall_s()
+        name = folder.path.name
+        now_s = self._context.clock.wall_s()
         await self._store.call(self._store.note_on_disk, study_uid, self._receiver, name, now_s)
 
     def _read(self, study: OpenStudy, entries: Sequence[InstanceEntry]) -> Iterator[bytes]:

@@ -113,7 +113,8 @@ class DiskFolder(Frozen):
         is_compressed: bool = False,
     ) -> Self:
         """Create a folder on this disk, with a new key."""
-        salt, secret = random_bytes(SALT_BYTES), random_bytes(SECRET_BYTES)
+        salt = random_bytes(SALT_BYTES)
+        secret = random_bytes(SECRET_BYTES)
         body = pack(DiskKey(identity.node, receiver.node, secret))
         signed = pack(SignedDiskKey(body, crypto.sign(DISK_CONTEXT, body)))
         file = KeyFile(
@@ -212,7 +213,8 @@ class DiskFolder(Frozen):
         for folder in self._folders():
             for path in sorted(folder.iterdir()):  # first parts first: without one it is incomplete
                 if folder.name + path.stem not in kept or not path.suffix[1:].isdigit():
-                    removed += path.suffix == FIRST_PART and not path.is_symlink()
+                    if path.suffix == FIRST_PART and not path.is_symlink():
+                        removed += 1
                     remove_file(path)
         return removed
 

@@ -82,7 +82,8 @@ def write_study(path: Path, secret: bytes, head: StudyHead, leaves: Iterable[byt
     if not path.parent.exists():
         path.parent.mkdir()
         sync_disk_folder(path.parent.parent)
-    salt, packed = random_bytes(SALT_BYTES), pack(head)
+    salt = random_bytes(SALT_BYTES)
+    packed = pack(head)
     boxes = _Boxes(secret, salt)
     with _PartWriter(path) as out:
         out.write(salt)
@@ -183,7 +184,8 @@ class StudyReader:
             if not TAG_BYTES < length <= 1 + LEAF_BYTES + TAG_BYTES:
                 return None
             starts.append(starts[-1] + CHUNK_LENGTH_BYTES + length)
-        at, end = starts[number - 2] + CHUNK_LENGTH_BYTES, starts[number - 1]
+        at = starts[number - 2] + CHUNK_LENGTH_BYTES
+        end = starts[number - 1]
         self.read_bytes += end - at
         piece = self._open(number, at, end - at - TAG_BYTES)
         try:
@@ -193,12 +195,13 @@ class StudyReader:
 
     def _read_lengths(self) -> bool:
         """Read all chunk positions from the end of the file; return whether this call did."""
-        number, self._last_piece = self._last_piece, None
+        number = self._last_piece
+        self._last_piece = None
         if number is None:
             return False
         size = (number - 2) * CHUNK_LENGTH_BYTES
         if lengths := self._open(number, max(0, self._parts.size() - size - TAG_BYTES), size):
-            steps = (CHUNK_LENGTH_BYTES + each for (each,) in iter_unpack(">I", lengths))
+            steps = (CHUNK_LENGTH_BYTES + length for (length,) in iter_unpack(">I", lengths))
             self._starts = [*accumulate(steps, initial=self._starts[0])]
         return bool(lengths)
 

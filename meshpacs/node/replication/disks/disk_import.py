@@ -93,7 +93,8 @@ class DiskChannel:
             await self._requested.wait()
 
     def _answer(self, message: Message) -> Iterator[Message]:
-        study, head = self._study, self._study.head
+        study = self._study
+        head = self._study.head
         match message:
             case WantManifests(request):
                 yield Manifests(request, head.study_uid, head.manifests, more=False, held=head.held)
@@ -176,7 +177,8 @@ class DiskImport(Component):
         self, *, from_former: bool
     ) -> list[tuple[disk_folder.DiskFolder, list[disk_folder.StoredStudy]]]:
         context = self._context
-        identity, members = context.stored_identity.identity, context.roster.members()
+        identity = context.stored_identity.identity
+        members = context.roster.members()
         crypto = RosterCrypto(identity, context.roster)
         list(self._disk.iterdir())  # raises if the folder is missing
         found: list[disk_folder.DiskFolder] = []
@@ -255,7 +257,8 @@ class DiskImport(Component):
             study = await trio.to_thread.run_sync(StudyReader, stored.path, folder.secret)
         except (Damaged, OSError) as error:
             return "", self._damaged(error)
-        self._open[study], uid = None, study.head.study_uid
+        self._open[study] = None
+        uid = study.head.study_uid
         try:
             return uid, await self._copy(folder, study)
         except (DiskFull, OfferedSpaceUsed):
@@ -278,8 +281,10 @@ class DiskImport(Component):
         return "damaged"
 
     async def _copy(self, folder: disk_folder.DiskFolder, study: StudyReader) -> str:
-        head, writer = study.head, folder.writer
-        uid, received = head.study_uid, StudyManifests(head.manifests, head.held)
+        head = study.head
+        writer = folder.writer
+        uid = head.study_uid
+        received = StudyManifests(head.manifests, head.held)
         verified = await trio.to_thread.run_sync(self._check, uid, received, writer)
         listed = {entry for manifest in verified.manifests for entry in manifest.entries}
         entries = [entry for entry in verified.held if entry in listed]
