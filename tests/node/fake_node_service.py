@@ -9,7 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Self
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import trio
 
@@ -465,7 +465,11 @@ class FakeNodeService:
     @cached_property
     def patients(self) -> Patients:
         patients = Patients(
-            PatientLinks(self.links_file), self.find_quickly, lambda: "NORD", self.revision.now
+            PatientLinks(self.links_file),
+            self.find_quickly,
+            lambda: "NORD",
+            self.revision.now,
+            audit=Mock(),
         )
         patients.not_asked_about = AsyncMock(return_value=None)
         return patients

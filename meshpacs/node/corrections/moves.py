@@ -31,9 +31,11 @@ from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import PERSON_TAGS
 from meshpacs.node.restrictions.recipients import No, Recipients
 from meshpacs.query.delivery import is_uid
+from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare_records
@@ -86,6 +88,7 @@ class SeriesMoves(Component):
     _gate: Gate
     _audit: AuditLog
     _decisions: NodeDecisions
+    _patients: Patients
 
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.moves_file, _Document, "undo no earlier moves")
@@ -147,7 +150,7 @@ class SeriesMoves(Component):
                 "Use --series or --instance, and --to-study.",
             )
         archive = self._context.archive
-        before = self._patients(source)
+        before = self._records(source)
         entries = part.select(source, archive.study_entries(source))
         groups = archive.patients_of_instances([entry.sop_uid for entry in entries])
         moving = [record for record, _ in groups]
@@ -157,7 +160,7 @@ class SeriesMoves(Component):
                 "Only a series of a second patient can become a new study.",
                 "Type the UID of the right study.",
             )
-        after = moving if is_new else self._patients(target)
+        after = moving if is_new else self._records(target)
         if len(after) > 1:
             raise LocalFault(
                 "The study {target} has images of several patients.", "Correct it first."
@@ -203,7 +206,7 @@ class SeriesMoves(Component):
         patients = describe_patients(moving)
         return entries, MoveView(len(entries), patients, describe_patient(after[0]), moved=False)
 
-    def _patients(self, study_uid: str) -> list[Record]:
+    def _records(self, study_uid: str) -> list[Record]:
         """The patients of a study that this clinic owns and holds."""
         keys = ((STUDY_INSTANCE_UID, (study_uid,)),)
         query = Query(Level.STUDY, keys, tuple(sorted(PERSON_TAGS)))
@@ -232,7 +235,7 @@ class SeriesMoves(Component):
         study = await trio.to_thread.run_sync(study_values, data, model.transfer_syntax, codec)
         study = merged(study, text_values({STUDY_INSTANCE_UID: move.target}))
         if not present:  # a new study must not be found by the other patient's order
-            rows = await executor.read(self._patients, source.uid)
+            rows = await executor.read(self._records, source.uid)
             if len({stripped_text(row, ACCESSION) for row in rows}) == 1:
                 study = merged(study, text_values({ACCESSION: ""}))
 
@@ -294,7 +297,11 @@ class SeriesMoves(Component):
                 await self._save(move, None)
                 self._note(move, "move undone")
                 now = await executor.read(archive.study_patients, [source])
-                mixed = tuple(uid for uid, study in now.items() if len(study.records) > 1)
+                mixed = tuple(
+                    uid
+                    for uid, study in now.items()
+                    if self._patients.is_mixed([*map(patient_of, study.records)])
+                )
                 view = replace(view, two_patients=mixed)
             return view
 

@@ -115,17 +115,17 @@ class _PatientSearch(Mutable):
 class Patients(Component):
     """Finds each person's studies, and links Patient IDs.
 
-    `_issuer` returns the issuer of this clinic, or ""; `issuers` those of all members.
+    `issuer` returns the issuer of this clinic, or ""; `issuers` those of all members.
 
     `audit` writes a decision about a patient into the audit log.
     """
 
     links: PatientLinks
     search: Search
-    _issuer: Callable[[], str]
-    _revision: Stamp
+    issuer: Callable[[], str]
+    revision: Stamp
+    audit: Callable[[PatientId, str], None]
     issuers: Callable[[], Mapping[NodeId, str]] = dict
-    audit: Callable[[PatientId, str], None] = lambda _patient, _what: None
     name: Callable[..., Awaitable[tuple[NamedPatient, ...]]] = _none
     """Returns the names with which queries get these patients' studies from separate practices."""
     granted: Callable[[Collection[StudyPatient]], tuple[NamedPatient, ...]] = lambda _patients: ()
@@ -139,7 +139,7 @@ class Patients(Component):
         self.scheduled: Callable[[], Awaitable[Sequence[Match]]]
         """Returns the patients of this clinic's worklist."""
         self._changing = trio.Lock()
-        self._known = Cache[Match](MAX_KNOWN_PATIENTS, KNOWN_S, self._revision, trio.current_time)
+        self._known = Cache[Match](MAX_KNOWN_PATIENTS, KNOWN_S, self.revision, trio.current_time)
         """The match of each study whose patient was asked for."""
         self._searches: dict[str, _PatientSearch] = {}
         """The running searches, by study."""
@@ -158,7 +158,7 @@ class Patients(Component):
         `person.py`).
         """
         person = self.person(match)
-        if person.patient.issuer in ("", self._issuer(), *self.issuers().values()):
+        if person.patient.issuer in ("", self.issuer(), *self.issuers().values()):
             return person
         bare = self.person(replace(match, record=match.record | {ISSUER_OF_PATIENT_ID: ()}))
         linked = (*person.linked, bare.patient, *bare.linked)
@@ -248,12 +248,12 @@ class Patients(Component):
 
     def preferred(self, matches: Sequence[Match]) -> Match:
         """The match of one person's study that has this clinic's Patient ID, or else the first."""
-        own = (match for match in matches if patient_id_in(match.record).issuer == self._issuer())
+        own = (match for match in matches if patient_id_in(match.record).issuer == self.issuer())
         return next(own, matches[0])
 
     async def _search_patient(self, study_uid: str) -> Match:
         self._searches[study_uid] = search = _PatientSearch()
-        revision = self._revision()
+        revision = self.revision()
         try:
             match = await self._find_study(study_uid)
         except MeshError as fault:
@@ -362,7 +362,7 @@ class Patients(Component):
     @property
     def own_issuer(self) -> str:
         """This clinic's Issuer of Patient ID; empty if none is configured."""
-        return self._issuer()
+        return self.issuer()
 
     def clinic_with(self, issuer: str) -> NodeId | None:
         """The member with this Issuer of Patient ID; None if there is none, or several."""
@@ -393,7 +393,7 @@ class Patients(Component):
         found = await self.search(_query((PATIENT_ID, (patient_id.number,))))
         studies = [match for match in found.matches if patient_id_in(match.record) == patient_id]
         if not (studies and patient_id.number):
-            if patient_id.issuer != self._issuer():
+            if patient_id.issuer != self.issuer():
                 _check_not_withheld(found)
             silent = _silent(found)
             raise LocalFault(
@@ -450,7 +450,7 @@ class Patients(Component):
         )
 
     async def _studies_with(self, patient_id: PatientId, *, names_patient: bool) -> list[Match]:
-        patient_id = replace(patient_id, issuer=patient_id.issuer or self._issuer())
+        patient_id = replace(patient_id, issuer=patient_id.issuer or self.issuer())
         ids = patient_id, *self.links.survivors(patient_id)
         query = _query((PATIENT_ID, tuple(patient_id.number for patient_id in ids)))
         found = await self.search(
@@ -462,7 +462,7 @@ class Patients(Component):
         )
         matches = next(filter(None, by_id), None)
         if not matches:
-            if patient_id.issuer != self._issuer():
+            if patient_id.issuer != self.issuer():
                 _check_not_withheld(found)
             silent = _silent(found)
             raise LocalFault(
@@ -479,7 +479,7 @@ class Patients(Component):
         Raises:
             LocalFault: nobody has it, or it has no issuer and several people have it.
         """
-        if not (patient_id.issuer or self._issuer()):
+        if not (patient_id.issuer or self.issuer()):
             found = await self.studies(await self.person_with(patient_id))
             return tuple(map(study_uid_of, found.matches))
         wanted = self.links.linked_ids(self._with_issuer(patient_id))
@@ -495,7 +495,7 @@ class Patients(Component):
         """
         if not patient_name.strip("^= ") or not re.fullmatch(r"[0-9]{8}", birth_date):
             return ()
-        sought = StudyPatient("", self._issuer(), patient_name, birth_date)
+        sought = StudyPatient("", self.issuer(), patient_name, birth_date)
         named = await self.name([sought])
         found = await self.search(replace(_query((BIRTH_DATE, (birth_date,))), named=named))
         namesakes = (
@@ -505,7 +505,7 @@ class Patients(Component):
             in (Reason.EQUAL, Reason.SPELLING, Reason.UNIDENTIFIED)
         )
         views = _patients(namesakes, self.links)
-        own = self._issuer()
+        own = self.issuer()
         return tuple(sorted(views, key=lambda view: view.issuer != own))
 
     # ------------------------------------------------------------ decisions of staff
@@ -696,7 +696,7 @@ class Patients(Component):
             self.audit(patient, f"{what} {compared}".strip())
 
     def _with_issuer(self, patient_id: PatientId) -> PatientId:
-        issuer = patient_id.issuer or self._issuer()
+        issuer = patient_id.issuer or self.issuer()
         if not issuer:
             raise LocalFault(
                 "This clinic's Patient IDs have no issuer, so they cannot be distinguished from "

@@ -87,6 +87,7 @@ class Finder:
         context: NodeContext,
         holdings: AskHolders,
         naming: Naming,
+        *,
         explain: Callable[[Query, CompletenessReport], Awaitable[CompletenessReport]],
         restricted: Callable[[], Awaitable[Container[str]]],
         on_search: Callable[[], None],

@@ -15,6 +15,7 @@ from meshpacs.features.reports.marks import Measurement
 from meshpacs.node.corrections.findings import move_findings
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.outgoing.gate import LocalUser
+from meshpacs.node.patients.person import StudyPatient
 from tests.dataset.small_files import instance
 from tests.node.corrections.test_parts import FILES, SERIES, STUDY
 from tests.node.erasure.erasing_nodes import pass_a_week
@@ -221,3 +222,16 @@ async def test_a_move_names_the_patient_of_its_images_and_an_undo_the_mixed_stud
     assert "at least until" in next(move_findings(replace(view, kept_until="2036-12-31")))
     undone = await service.moves.undo(STUDY, SERIES, TARGET, confirmed=True)
     assert f"{STUDY} now has two patients" in " ".join(move_findings(undone))
+
+
+async def test_an_undo_does_not_warn_of_two_patients_whom_staff_have_confirmed_as_one(node):
+    service = node.service
+    misspelt = typed_values("Muster, Ewa", None, None, None) | {PATIENT_ID: "9"}
+    await service.patient_corrections.correct(STUDY, "", misspelt, part=SERIES, confirmed=True)
+    await service.moves.move(STUDY, SERIES, TARGET, confirmed=True)
+    eva = StudyPatient("7", service.patients.own_issuer, "Muster^Eva", "")
+    ewa = replace(eva, number="9", patient_name="Muster^Ewa")
+    await service.patients.keep_decision(eva, ewa, "staff", same=True)
+    undone = await service.moves.undo(STUDY, SERIES, TARGET, confirmed=True)
+    assert len(node.context.archive.study_patients([STUDY])[STUDY].records) == 2
+    assert undone.two_patients == ()

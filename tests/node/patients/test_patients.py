@@ -1,7 +1,7 @@
 """Two people are never shown as one, and one person's studies are found at all clinics."""
 
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -41,7 +41,9 @@ def patients(folder, *studies, issuer="NORD"):
         del local_only
         return QueryResult(studies, None, truncated=False, unresolved=0)
 
-    patients = Patients(PatientLinks(folder / "patients.json"), search, lambda: issuer, unchanging)
+    patients = Patients(
+        PatientLinks(folder / "patients.json"), search, lambda: issuer, unchanging, audit=Mock()
+    )
     patients.not_asked_about = AsyncMock(return_value=None)
     return patients
 
@@ -290,7 +292,9 @@ async def test_a_study_is_searched_once_for_many_requests_and_again_after_a_minu
         await trio.sleep(1)
         return QueryResult((study("1.1", issuer="NORD"),), None, truncated=False, unresolved=0)
 
-    found = Patients(PatientLinks(Path("no-links.json")), search, lambda: "NORD", unchanging)
+    found = Patients(
+        PatientLinks(Path("no-links.json")), search, lambda: "NORD", unchanging, audit=Mock()
+    )
     async with trio.open_nursery() as nursery:
         for _ in range(20):
             nursery.start_soon(found.person_of, "1.1")
@@ -308,7 +312,9 @@ async def test_requests_that_wait_for_one_search_fail_with_it(autojump_clock):
         await trio.sleep(3)
         return QueryResult((), None, truncated=False, unresolved=0)
 
-    found = Patients(PatientLinks(Path("no-links.json")), search, lambda: "NORD", unchanging)
+    found = Patients(
+        PatientLinks(Path("no-links.json")), search, lambda: "NORD", unchanging, audit=Mock()
+    )
 
     async def ask():
         with pytest.raises(NoHolderFound):
