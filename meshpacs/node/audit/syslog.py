@@ -103,11 +103,11 @@ def syslog_problems(home: Home, config: Config, now_us: Micros) -> Iterator[Prob
     if now_us - since_us > AWAY_US:
         yield Problem(
             Health.DEGRADED,
-            "The syslog server {syslog} has received no entries of the audit log since {strftime}.",
+            "The syslog server {syslog} has received no entries of the audit log since {since}.",
             "Look for `access_not_sent` in this node's log, which says why. The entries wait.",
         ).format(
             syslog=config.access_syslog,
-            strftime=time.strftime("%Y-%m-%d %H:%M", time.localtime(since_us // SECOND)),
+            since=time.strftime("%Y-%m-%d %H:%M", time.localtime(since_us // SECOND)),
         )
 
 

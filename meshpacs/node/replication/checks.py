@@ -59,11 +59,11 @@ def copy_problems(
         if copies.arriving and not alone:
             yield Problem(Health.FINE, "Studies have just arrived. Their copies are made next.")
         elif own and not (copies.arriving or risks or overdue or copies.failing):
-            each = phrase("this clinic's unrestricted study")
+            held = phrase("this clinic's unrestricted study")
             if own > 1:
-                each = phrase("each of this clinic's {own} unrestricted studies", own=own)
-            what = "{least} clinics or more hold {each}, as last confirmed."
-            yield Problem(Health.FINE, what).format(least=copies.least, each=each)
+                held = phrase("each of this clinic's {own} unrestricted studies", own=own)
+            what = "{least} clinics or more hold {studies}, as last confirmed."
+            yield Problem(Health.FINE, what).format(least=copies.least, studies=held)
     else:
         yield _owed(copies, absent, alone=alone, settled=settled)
     if copies.on and not copies.offered_bytes and not copies.failing:
