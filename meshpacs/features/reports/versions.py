@@ -42,7 +42,7 @@ class Lineage(Frozen):
     quoted: str = ""
     """The text that a withdrawal repeats."""
     has_waited: bool = False
-    """It has waited, perhaps for its first image. So its signer may have had further ones."""
+    """The message was applied late, so the images here now may not be those its signer saw."""
 
 
 class Placement(Frozen):
@@ -64,38 +64,73 @@ def place(
         LocalFault: it is a withdrawal, and it is not clear of which report.
     """
     received = [
-        each if each.signed_us < now_us + AHEAD_US else replace(each, signed_us=each.sent_us)
-        for each in stored
-        if each.source is ReportSource.RECEIVED and each.uid not in lineage.beside
+        _with_plausible_time(report, now_us)
+        for report in stored
+        if report.source is ReportSource.RECEIVED and report.uid not in lineage.beside
     ]
-    versions = _versions(received, new.document_uid) or _versions(received, lineage.parent)
-    if not versions:
-        versions = _without_number(received, new, lineage)
+    versions = (
+        _versions(received, new.document_uid)
+        or _versions(received, lineage.parent)
+        or _without_number(received, new, lineage)
+    )
     if new.status is ReportStatus.WITHDRAWN:
         return _withdrawal(new, versions, received, lineage)
-    notices = [each for each in versions if each.status is ReportStatus.WITHDRAWN]
-    if notices := [each for each in notices if new.is_addendum or not each.is_addendum]:
-        if any(precedes(new, each.signed_us, each.sent_us) for each in notices):
-            return None
-        new = replace(new, uid=uid_from(new.uid + notices[-1].uid))  # its first UID is erased
-    current = [*filter(is_current, versions)]
+
+    if withdrawals := _withdrawals_about(new, versions):
+        if any(precedes(new, notice.signed_us, notice.sent_us) for notice in withdrawals):
+            return None  # its withdrawal has overtaken it
+        # The report was issued again. It needs a new UID, as the withdrawal has erased the first.
+        new = replace(new, uid=uid_from(new.uid + withdrawals[-1].uid))
+
+    rivals = _rivals(new, versions, lineage)
+    if any(rival.is_addendum for rival in rivals):
+        # A new version of an addendum is an addendum, even if its message does not say so.
+        new = replace(new, is_addendum=True)
+    earlier = [rival for rival in rivals if not _is_earlier(new, rival)]
+    later = [rival for rival in rivals if _is_earlier(new, rival)]
+    replaced_uids = tuple(rival.uid for rival in earlier if _may_replace(new, rival))
+
+    if lineage.is_outdated or any(_may_replace(rival, new) for rival in later):
+        # Its successor has arrived first, so it is stored only for the record.
+        new = replace(new, status=ReportStatus.OUTDATED, is_addendum=False)
+    elif new.is_addendum and not replaced_uids:
+        new = replace(new, predecessor=_uid_added_to(new, received))
+    return Placement(new, replaced_uids)
+
+
+def _with_plausible_time(report: ReportView, now_us: Micros) -> ReportView:
+    """A report that claims to be signed far in the future counts as signed when it was sent."""
+    if report.signed_us < now_us + AHEAD_US:
+        return report
+    return replace(report, signed_us=report.sent_us)
+
+
+def _withdrawals_about(new: ReportView, versions: Sequence[ReportView]) -> list[ReportView]:
+    """The withdrawals that concern a new version. That of an addendum concerns only addenda."""
+    notices = [version for version in versions if version.status is ReportStatus.WITHDRAWN]
+    return [notice for notice in notices if new.is_addendum or not notice.is_addendum]
+
+
+def _rivals(new: ReportView, versions: Sequence[ReportView], lineage: Lineage) -> list[ReportView]:
+    """The current versions that a new one may replace, or be replaced by."""
+    current = [version for version in versions if is_current(version)]
+    addenda = [version for version in current if version.is_addendum]
+    findings = [version for version in current if not version.is_addendum]
     if new.is_addendum:
-        current = [each for each in current if each.is_addendum]
-        current = [e for e in current if not (e.status.is_final and new.status.is_final)]
-    elif findings := [each for each in current if not each.is_addendum]:
-        current = findings
-    else:
-        current = [each for each in current if lineage.has_number and not _is_earlier(new, each)]
-        new = replace(new, is_addendum=bool(current))
-    replaced = [e.uid for e in current if not _is_earlier(new, e) and _may_replace(new, e)]
-    if lineage.is_outdated or any(_is_earlier(new, e) and _may_replace(e, new) for e in current):
-        outdated = replace(new, status=ReportStatus.OUTDATED, is_addendum=False)
-        return Placement(outdated, tuple(replaced))
-    if new.is_addendum and not replaced:
-        parents = _versions(received, new.document_uid) or received
-        added_to = [e.uid for e in parents if is_current(e) and not e.is_addendum]
-        new = replace(new, predecessor="".join(added_to[-1:]))
-    return Placement(new, tuple(replaced))
+        if new.status.is_final:  # two final addenda are both valid
+            return [addendum for addendum in addenda if not addendum.status.is_final]
+        return addenda
+    if findings or not lineage.has_number:
+        return findings
+    # Only addenda have the sender's number, so this is a new version of the earlier ones.
+    return [addendum for addendum in addenda if not _is_earlier(new, addendum)]
+
+
+def _uid_added_to(addendum: ReportView, received: Sequence[ReportView]) -> str:
+    """The UID of the report that an addendum adds to; empty if there is none."""
+    reports = _versions(received, addendum.document_uid) or received
+    findings = [report for report in reports if is_current(report) and not report.is_addendum]
+    return findings[-1].uid if findings else ""
 
 
 def examination_uid(name: str, order_number: str, service: str) -> str:
@@ -104,12 +139,12 @@ def examination_uid(name: str, order_number: str, service: str) -> str:
     It ends with digests of the order number and the service, if both are given. A correction may
     come with another one of them, but if both differ, it is about another examination.
     """
-    digests = [zlib.crc32(each.encode()) % 10**8 for each in (order_number, service)]
+    digests = [zlib.crc32(text.encode()) % 10**8 for text in (order_number, service)]
     return ".".join([uid_from(name), *map(str, digests if order_number and service else ())])
 
 
 def _are_other_examinations(*uids: str) -> bool:
-    one, other = (each.split(".")[3:] for each in uids)
+    one, other = (uid.split(".")[3:] for uid in uids)
     return bool(one and other) and all(a != b for a, b in zip(one, other, strict=False))
 
 
@@ -122,8 +157,15 @@ def _compared(one_us: Micros, other_us: Micros) -> int:
     """-1, 0 or 1 for the order of two times. One may lack its seconds, or its time of day."""
     first, last = sorted((one_us, other_us))
     at = datetime.fromtimestamp(first / SECOND, UTC).astimezone()
-    span_s = 0 if at.second or at.microsecond else 60 if at.hour or at.minute else 24 * 3600
-    return 0 if last - first < span_s * SECOND else (one_us > other_us) - (one_us < other_us)
+    if at.second or at.microsecond:
+        precision_us = 1
+    elif at.hour or at.minute:
+        precision_us = 60 * SECOND
+    else:
+        precision_us = 24 * 3600 * SECOND
+    if last - first < precision_us:
+        return 0
+    return -1 if one_us < other_us else 1
 
 
 def _withdrawal(
@@ -138,28 +180,39 @@ def _withdrawal(
             "The study has no report with the numbers of this withdrawal, but it has another.",
             "If that one is meant, choose the study for this message. Otherwise dismiss it.",
         )
-    found = [e for e in versions if e.status is not ReportStatus.WITHDRAWN and not e.is_withdrawn]
-    addenda = [each for each in found if each.is_addendum]
+    found = [
+        report
+        for report in versions
+        if report.status is not ReportStatus.WITHDRAWN and not report.is_withdrawn
+    ]
+    addenda = [report for report in found if report.is_addendum]
     if (
-        named := [each for each in addenda if each.text == lineage.quoted != ""]
+        named := [report for report in addenda if report.text == lineage.quoted != ""]
     ) or notice.is_addendum:
         if not named and sum(map(is_current, addenda)) > 1:
             raise _unclear()
         chosen = named or addenda
-        found = [e for e in addenda if e in chosen or e.uid in {a.predecessor for a in chosen}]
-    elif lineage.has_number and len({e.signed_us for e in found if not e.document_uid}) > 1:
+        found = [
+            report
+            for report in addenda
+            if report in chosen or report.uid in {a.predecessor for a in chosen}
+        ]
+    elif (
+        lineage.has_number
+        and len({report.signed_us for report in found if not report.document_uid}) > 1
+    ):
         raise _unclear()  # 0.4.0 has stored no numbers, and an addendum like a new version
     # Some senders repeat the time of the first version. Then only the message's time tells.
-    is_undated = any(each.signed_us == notice.signed_us for each in found)
+    is_undated = any(report.signed_us == notice.signed_us for report in found)
     found = [
-        each
-        for each in found
-        if precedes(each, notice.signed_us, notice.sent_us + 1)
-        or (is_undated and each.sent_us <= notice.sent_us)
+        report
+        for report in found
+        if precedes(report, notice.signed_us, notice.sent_us + 1)
+        or (is_undated and report.sent_us <= notice.sent_us)
     ]
-    is_addendum = all(each.is_addendum for each in found)
+    is_addendum = all(report.is_addendum for report in found)
     notice = replace(notice, is_addendum=is_addendum, text=NOTICES[is_addendum])
-    return Placement(notice, tuple(each.uid for each in found)) if found else None
+    return Placement(notice, tuple(report.uid for report in found)) if found else None
 
 
 def _unclear() -> LocalFault:
@@ -189,23 +242,26 @@ def _may_replace(later: ReportView, earlier: ReportView) -> bool:
 
 def _versions(received: Sequence[ReportView], document_uid: str) -> list[ReportView]:
     """The reports with a document number, and their earlier and later versions."""
-    by_uid, found = {each.uid: each for each in received}, {document_uid} - {""}
-    links = [{each.uid, each.document_uid} - {""} for each in received]
-    pairs = ((each, by_uid.get(each.predecessor)) for each in received)
+    by_uid = {report.uid: report for report in received}
+    found = {document_uid} - {""}
+    links = [{report.uid, report.document_uid} - {""} for report in received]
+    pairs = ((report, by_uid.get(report.predecessor)) for report in received)
     links += ({a.uid, b.uid} for a, b in pairs if b and a.is_addendum == b.is_addendum)
-    while more := [each for each in links if each & found and each - found]:
+    while more := [link for link in links if link & found and link - found]:
         found.update(*more)
-    return [each for each in received if each.uid in found]
+    return [report for report in received if report.uid in found]
 
 
 def _without_number(
     received: Sequence[ReportView], new: ReportView, lineage: Lineage
 ) -> list[ReportView]:
     """The versions of a report whose number no stored one has. Those of 0.4.0 have no numbers."""
-    unnumbered = [each for each in received if not each.document_uid]
+    unnumbered = [report for report in received if not report.document_uid]
     if new.is_addendum and new.status is not ReportStatus.WITHDRAWN:
         return []
-    numbers = {e.document_uid for e in received if is_current(e) and not e.is_addendum}
+    numbers = {
+        report.document_uid for report in received if is_current(report) and not report.is_addendum
+    }
     if len(numbers) == 1 and "" not in numbers and (lineage.is_revision or not new.document_uid):
         is_other = _are_other_examinations(*numbers, new.document_uid)
         is_chosen = new.status is ReportStatus.WITHDRAWN  # by staff
