@@ -78,9 +78,9 @@ class Attachments(Component):
         """The UID of the newest study with this Patient ID. The newest, as a name can change."""
         person = await self._patients.person_with(parse_patient_id(patient_id))
         found = (await self._patients.studies(person)).matches
-        own = [each for each in found if self._patients.person(each).numbers == person.numbers]
+        own = [match for match in found if self._patients.person(match).numbers == person.numbers]
         newest = max(
-            own, key=lambda each: first_text(each.record, STUDY_DATE), default=person.study
+            own, key=lambda match: first_text(match.record, STUDY_DATE), default=person.study
         )
         return first_text(newest.record, STUDY_INSTANCE_UID)
 
@@ -143,7 +143,8 @@ class Attachments(Component):
             raise too_large()
         is_pdf, is_jpeg = _kind(await _read(content, 0, PDF_START_BYTES))
         kind = "document" if is_pdf else "photo"
-        title, now = instances.plain(title) or kind.capitalize(), datetime.now(UTC).astimezone()
+        title = instances.plain(title) or kind.capitalize()
+        now = datetime.now(UTC).astimezone()
         photo = b""
         if not is_pdf:
             photo = await self._transcoder.photo(await _read(content, 0, size), Photo(is_jpeg))
@@ -164,7 +165,7 @@ class Attachments(Component):
             pieces = instances.photo_file(attachment, photo, compressed=is_jpeg)
         stored = await self.store(pieces, f"attached by {acting_user().name}")
         self._audit.note(Event.IMPORTED, stored.study_uid, detail=f"attached a {kind}")
-        name, number = (text_in(study, each) for each in ("PatientName", "PatientID"))
+        name, number = (text_in(study, keyword) for keyword in ("PatientName", "PatientID"))
         return AttachedView(
             stored.study_uid, stored.series_uid, stored.sop_uid, kind, title, name, number
         )

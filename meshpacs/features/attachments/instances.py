@@ -116,7 +116,8 @@ def photo_file(attachment: Attachment, photo: bytes, *, compressed: bool) -> lis
 
 
 def _common(attachment: Attachment, sop_class: str, modality: str) -> dict[str, Any]:
-    day, time = f"{attachment.now:%Y%m%d}", f"{attachment.now:%H%M%S}"
+    day = f"{attachment.now:%Y%m%d}"
+    time = f"{attachment.now:%H%M%S}"
     own = attributes(
         SOPClassUID=sop_class,
         SOPInstanceUID=new_uid(),
@@ -136,5 +137,7 @@ def _common(attachment: Attachment, sop_class: str, modality: str) -> dict[str, 
 
 
 def _head(document: Json, syntax: str) -> bytes:
-    sop_class, sop_uid = (text_in(document, each) for each in ("SOPClassUID", "SOPInstanceUID"))
+    sop_class, sop_uid = (
+        text_in(document, keyword) for keyword in ("SOPClassUID", "SOPInstanceUID")
+    )
     return make_file_meta(sop_class, sop_uid, syntax) + encoded(document)

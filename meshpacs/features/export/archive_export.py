@@ -120,7 +120,8 @@ class ArchiveExport:
             LocalFault: a key is invalid, or matches every study.
         """
         self._node = node
-        self._archive, self._read = node.context.archive, node.context.executor.read
+        self._archive = node.context.archive
+        self._read = node.context.executor.read
         self._path = path
         self._query = _parse(keys)
         self._verify = verify
@@ -149,7 +150,8 @@ class ArchiveExport:
             LocalFault: the folder cannot be used.
             Unavailable, Damaged: its disk is full or failing. Finished studies stay.
         """
-        context, lock = self._node.context, self._node.exports.archive_lock
+        context = self._node.context
+        lock = self._node.exports.archive_lock
         if await context.executor.unindexed(self._query):
             raise Unavailable("Not all studies are indexed for these keys yet.", "Try again later.")
         with trio.move_on_after(FREE_S) as waiting:
@@ -209,12 +211,14 @@ class ArchiveExport:
 
     async def _read_decisions(self) -> None:
         self._erased = {}
-        for each in await self._node.erasures.listing.erased_studies():
-            self._erased[each.study_uid] = self._erased.get(each.study_uid, 0) + each.instances
-            if each.is_ours:
-                self._erased_here.add(each.study_uid)
+        for erasure in await self._node.erasures.listing.erased_studies():
+            self._erased[erasure.study_uid] = (
+                self._erased.get(erasure.study_uid, 0) + erasure.instances
+            )
+            if erasure.is_ours:
+                self._erased_here.add(erasure.study_uid)
         conflicts = await self._read(self._archive.conflicts)
-        self._inactive = Counter(each.study_uid for each in conflicts if not each.equal)
+        self._inactive = Counter(conflict.study_uid for conflict in conflicts if not conflict.equal)
         self._reused = [
             (header, entry)
             for header, entry in await self._read(self._archive.reused_uids)
@@ -229,15 +233,17 @@ class ArchiveExport:
         count = (await self._read(partial(self._archive.counts, only_losses=True))).losses
         if count == self._losses:
             return
-        self._lost, self._losses = {}, count
-        for each in await self._read(self._archive.losses):
-            if each.own:
-                self._lost.setdefault(each.study_uid, set()).add(each.sop_uid)
+        self._lost = {}
+        self._losses = count
+        for loss in await self._read(self._archive.losses):
+            if loss.own:
+                self._lost.setdefault(loss.study_uid, set()).add(loss.sop_uid)
 
     async def _matches(self) -> AsyncGenerator[tuple[str, list[Record]], None]:
         """Each matching study here, with a record for each of its patients."""
         position: Position | None = START
-        study_uid, records = "", list[Record]()
+        study_uid = ""
+        records = list[Record]()
         while position is not None:
             unreadable = await self._node.finder.unreadable(self._query)
             page = await self._node.context.executor.search_page(self._query, position, unreadable)
@@ -254,7 +260,9 @@ class ArchiveExport:
     # ------------------------------------------------------------ one study
 
     async def _export_study(self, folder: ArchiveFolder, uid: str, records: list[Record]) -> None:
-        ownership, context, view = self._node.ownership, self._node.context, self._view
+        ownership = self._node.ownership
+        context = self._node.context
+        view = self._view
         await self._node.gate.wait_hidden(uid)
         expected = (await self._read(self._archive.instance_counts, [uid]))[uid]
         entries = await self._read(partial(self._archive.study_entries, uid))
@@ -265,7 +273,12 @@ class ArchiveExport:
         if not entries:
             return
         origins = await self._read(partial(ownership.origins, uid))
-        owned = {e.sop_uid for one, some in origins.items() if ownership.is_ours(one) for e in some}
+        owned = {
+            entry.sop_uid
+            for one, some in origins.items()
+            if ownership.is_ours(one)
+            for entry in some
+        }
         if not owned and uid not in self._lost:
             view.others += 1
             if uid in self._erased_here:  # only a second owner's instances are left
@@ -360,7 +373,8 @@ class ArchiveExport:
         view.studies += 1
         view.instances += len(written.files)
         view.bytes += written.size
-        view.restricted += is_restricted
+        if is_restricted:
+            view.restricted += 1
 
     async def _update(
         self,
@@ -371,7 +385,8 @@ class ArchiveExport:
         matched_patients: int,
     ) -> tuple[WrittenStudy | None, dict[InstanceEntry, str]]:
         """Write a study unless the folder has it; return its state there, and the failures."""
-        uid, earlier = _study_of(key), await trio.to_thread.run_sync(folder.find, key)
+        uid = _study_of(key)
+        earlier = await trio.to_thread.run_sync(folder.find, key)
         kept = earlier[1] if earlier else None
         is_intact = earlier is not None and await trio.to_thread.run_sync(
             partial(folder.is_intact, *earlier, read=self._verify)
@@ -390,12 +405,12 @@ class ArchiveExport:
         if self._query.keys and len(patients) > matched_patients:
             reason = "It also has images of another patient. Correct it, or export with --all."
             return kept, dict.fromkeys(entries, reason)
-        await trio.to_thread.run_sync(self._check_space, sum(e.size_bytes for e in entries))
+        await trio.to_thread.run_sync(self._check_space, sum(entry.size_bytes for entry in entries))
         place = await trio.to_thread.run_sync(
             partial(folder.begin, key, len(entries), is_reused=key != uid)
         )
         written, failed = await write_study(folder, place, study, patients)
-        unwritten = {e.sop_uid for e in entries} - {file.sop_uid for file in written.files}
+        unwritten = {entry.sop_uid for entry in entries} - {file.sop_uid for file in written.files}
         if kept is not None and any(file.sop_uid in unwritten for file in kept.files):
             return kept, dict.fromkeys(entries, KEPT) | failed
         if not written.files:
@@ -433,11 +448,13 @@ class ArchiveExport:
         Query keys cannot be matched against absent studies, so only an export of all studies names
         them.
         """
-        node, ownership = self._node, self._node.ownership
+        node = self._node
+        ownership = self._node.ownership
         await self._read_decisions()
         own = node.context.node
         ours = {own, *filter(ownership.is_ours, node.context.chosen_names())}
-        signed, expected = set[str](), set[str]()
+        signed = set[str]()
+        expected = set[str]()
         if not self._query.keys:
             signed = await self._read(partial(self._archive.absent_studies_from, ours))
             expected = await node.copies.studies_from(ours)  # even after the loss of a disk
@@ -450,7 +467,8 @@ class ArchiveExport:
             parts = await self._read(partial(ownership.origins, uid))
             count = sum(len(some) for origin, some in parts.items() if ownership.is_ours(origin))
             if uid in self._lost:
-                kind, count = OmissionKind.LOST, len(self._lost[uid])
+                kind = OmissionKind.LOST
+                count = len(self._lost[uid])
             elif count or (uid in expected and uid not in self._erased):
                 kind = OmissionKind.ABSENT
             elif uid in self._erased and (
@@ -458,7 +476,8 @@ class ArchiveExport:
             ):
                 kind = OmissionKind.ERASED
             elif uid in self._inactive:
-                kind, count = OmissionKind.INACTIVE, self._inactive[uid]
+                kind = OmissionKind.INACTIVE
+                count = self._inactive[uid]
             else:
                 continue  # another clinic's, or one that a user has given up
             if not self._query.keys:
@@ -467,16 +486,16 @@ class ArchiveExport:
     async def _note(self, folder: ArchiveFolder, uid: str, omissions: Sequence[Omission]) -> None:
         await trio.to_thread.run_sync(folder.set_omissions, uid, omissions)
         view = self._view
-        for each in (each for each in omissions if each.kind is not OmissionKind.FAILED):
-            count = each.instances or 1
-            reason = each.reason if each.instances else f"{each.reason} {UNCOUNTED}"
+        for omission in (row for row in omissions if row.kind is not OmissionKind.FAILED):
+            count = omission.instances or 1
+            reason = omission.reason if omission.instances else f"{omission.reason} {UNCOUNTED}"
             self._expected += count
             self._not_done.append(
-                NotDone(each.study_uid, reason, count, is_fault=each.kind.is_fault)
+                NotDone(omission.study_uid, reason, count, is_fault=omission.kind.is_fault)
             )
-        for kind in dict.fromkeys(each.kind for each in omissions):
+        for kind in dict.fromkeys(omission.kind for omission in omissions):
             view.left_out[kind] = view.left_out.get(kind, 0) + 1
-        if found := [each for each in omissions if each.kind.is_fault]:
+        if found := [omission for omission in omissions if omission.kind.is_fault]:
             view.complete = False
             self._noted.add(uid)
             view.faults += found[: FAULTS_SHOWN - len(view.faults)]

@@ -216,14 +216,16 @@ class ArchiveFolder:
             "SELECT coalesce(max(part), 1), total(instances), (SELECT max(number) FROM studies)"
             " FROM studies WHERE part = (SELECT max(part) FROM studies WHERE part)"
         ).fetchone()
-        part += bool(filled and filled + instances > MAX_PART_INSTANCES)
+        if filled and filled + instances > MAX_PART_INSTANCES:
+            part += 1
         return Place(REUSED if is_reused else part, (last or 0) + 1)
 
     def write_file(
         self, path: str, sop_uid: str, pieces: Iterable[bytes | memoryview]
     ) -> WrittenFile:
         """Write a file into `unfinished`, whole or not at all."""
-        target, digest = self.unfinished / path, hashlib.sha256()
+        target = self.unfinished / path
+        digest = hashlib.sha256()
         target.parent.mkdir(exist_ok=True)
         try:
             with target.open("xb") as file:
@@ -297,7 +299,7 @@ class ArchiveFolder:
             self._con.execute("DELETE FROM omissions WHERE study_uid = ?", (study_uid,))
             self._con.executemany(
                 "INSERT INTO omissions VALUES (?, ?, ?, ?)",
-                ((study_uid, each.kind, each.instances, each.reason) for each in omissions),
+                ((study_uid, row.kind, row.instances, row.reason) for row in omissions),
             )
 
     def forget_omissions(self) -> None:
@@ -367,7 +369,7 @@ class ArchiveFolder:
             instances=int(instances),
             omissions=omitted,
             decisions=len(decisions),
-            reused=README_REUSED * bool(self.reused()),
+            reused=README_REUSED if self.reused() else "",
         )
         listed = self._con.execute("SELECT study_uid, kind FROM omissions")
         if lacking := len({uid for uid, kind in listed if OmissionKind(kind).is_fault}):
@@ -376,13 +378,14 @@ class ArchiveFolder:
         return edited
 
     def _write_decisions(self, decisions: Sequence[decision_rows.Decision]) -> str:
-        file, edited = self.path / decision_rows.FILE, ""
+        file = self.path / decision_rows.FILE
+        edited = ""
         rows = decision_rows.COLUMNS, *map(astuple, decisions)
         content = csv_text(rows, ",").encode("utf-8-sig")
         with self._con:
             digest = hashlib.sha256(content).digest()
             self._con.execute("REPLACE INTO decision_tables VALUES (?)", (digest,))
-        written = {each for (each,) in self._con.execute("SELECT sha256 FROM decision_tables")}
+        written = {digest for (digest,) in self._con.execute("SELECT sha256 FROM decision_tables")}
         if file.exists() and _digest_on_disk(file) not in written:
             edited = set_aside(file)
         disk.write_durably(file, content)

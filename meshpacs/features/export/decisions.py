@@ -67,25 +67,30 @@ class ExportedDecisions(Component):
     _audit: AuditLog
 
     def __post_init__(self) -> None:
-        self._resolver, self._links = self._restrictions.resolver, self._patients.links
+        self._resolver = self._restrictions.resolver
+        self._links = self._patients.links
 
     # ------------------------------------------------------------ export
 
     async def rows(self, exported: Exported, *, every: bool) -> list[Decision]:
         """The decisions about these studies and their patients; with `every` about all patients."""
         short = self._resolver.shortened
-        by_study = {each.study_uid: each for each in exported}
-        by_id = {short(each.patient_id): each for each in exported if each.number}
+        by_study = {study.study_uid: study for study in exported}
+        by_id = {short(study.patient_id): study for study in exported if study.number}
         rows = [
-            self._about(Kind.CONSENT, each.patient, each.date, each.by)
-            for each in await self._consents.all()
+            self._about(Kind.CONSENT, consent.patient, consent.date, consent.by)
+            for consent in await self._consents.all()
         ]
         rows += (
             Decision(
-                Kind.HOLD, study_uid=e.study_uid, date=_day(e.at_us), by=e.name, reason=e.reason
+                Kind.HOLD,
+                study_uid=hold.study_uid,
+                date=_day(hold.at_us),
+                by=hold.name,
+                reason=hold.reason,
             )
-            for e in await self._holds.holds()
-            if e.study_uid in by_study
+            for hold in await self._holds.holds()
+            if hold.study_uid in by_study
         )
         rows += await self._context.executor.read(lambda: [*self._other_rows(exported)])
 
@@ -99,7 +104,9 @@ class ExportedDecisions(Component):
             if row.decision is Kind.REJECTION:  # it names two people
                 found += [row] if every or (one and other) else []
             elif one and row.patient_id and row.decision is not Kind.LINK:
-                uid, name, born = row.study_uid or one.study_uid, one.patient_name, one.birth_date
+                uid = row.study_uid or one.study_uid
+                name = one.patient_name
+                born = one.birth_date
                 found.append(replace(row, study_uid=uid, patient_name=name, birth_date=born))
             elif every or one or other:
                 found.append(row)
@@ -109,19 +116,19 @@ class ExportedDecisions(Component):
         yield from self._objections(self._restrictions, Kind.RESTRICTION, exported)
         yield from self._objections(self._opt_outs, Kind.OPT_OUT, exported)
         lacking = self._consents.lacking()
-        for each in exported:
-            if each.study_uid in self._unreleased:
-                waits = self._unreleased.waits.get(each.study_uid) not in (None, Wait.NOTHING)
+        for study in exported:
+            if study.study_uid in self._unreleased:
+                waits = self._unreleased.waits.get(study.study_uid) not in (None, Wait.NOTHING)
                 kind = Kind.UNDECIDED if waits else Kind.UNRELEASED
-                yield Decision(kind, study_uid=each.study_uid)
-            if each.study_uid in lacking:
-                row = self._about(Kind.NO_CONSENT, each.patient_id, "", "")
-                yield replace(row, study_uid=each.study_uid)
+                yield Decision(kind, study_uid=study.study_uid)
+            if study.study_uid in lacking:
+                row = self._about(Kind.NO_CONSENT, study.patient_id, "", "")
+                yield replace(row, study_uid=study.study_uid)
         for kind, links in zip(OF_PAIRS, (self._links.all(), self._links.rejected()), strict=True):
             for link in links:
                 ids = link.first, link.second
                 one, other = link.patients or (
-                    StudyPatient(e.number, e.issuer, "", "") for e in ids
+                    StudyPatient(patient.number, patient.issuer, "", "") for patient in ids
                 )
                 yield Decision(
                     kind, one.number, one.issuer, self._implied(one.issuer, other.issuer),
@@ -133,12 +140,15 @@ class ExportedDecisions(Component):
     def _objections(self, part: Objections, kind: Kind, exported: Exported) -> Iterator[Decision]:
         """The listed objections, and one for each further Patient ID whose studies they cover."""
         rows: dict[PatientId, Decision] = {}
-        for each in part.entries():
-            named = Kind.WITHDRAWAL if each.is_withdrawal else kind
-            rows[each.patient] = self._about(named, each.patient, _day(each.at_us), each.by)
-        covered, listed = part.studies(), {(e.patient_id, e.issuer) for e in rows.values()}
+        for entry in part.entries():
+            named = Kind.WITHDRAWAL if entry.is_withdrawal else kind
+            rows[entry.patient] = self._about(named, entry.patient, _day(entry.at_us), entry.by)
+        covered = part.studies()
+        listed = {(row.patient_id, row.issuer) for row in rows.values()}
         yield from rows.values()
-        for uid, number, issuer in ((e.study_uid, e.number, e.issuer) for e in exported):
+        for uid, number, issuer in (
+            (study.study_uid, study.number, study.issuer) for study in exported
+        ):
             if uid in covered and (number, issuer) not in listed:
                 listed.update([(number, issuer)] if number else ())
                 first = rows.get(covered[uid], Decision(kind))
@@ -156,7 +166,7 @@ class ExportedDecisions(Component):
         """The given issuers that are this clinic's or a predecessor's, joined by backslashes."""
         members = self._context.roster.issuers
         ours = {issuer for node, issuer in members.items() if self._ownership.is_ours(node)}
-        ours.update(each for each in issuers if self._resolver.is_issued_here(PatientId("", each)))
+        ours.update(name for name in issuers if self._resolver.is_issued_here(PatientId("", name)))
         return "\\".join(sorted(ours.intersection(issuers) - {""}))
 
     async def stays_inside(self, patient: PatientId) -> bool:
@@ -173,24 +183,34 @@ class ExportedDecisions(Component):
         return await self._context.executor.read(self._check, rows, issuer)
 
     def _check(self, rows: Sequence[Decision], issuer: str) -> CheckedDecisions:
-        faults, named = self._faults(rows, issuer, is_named=True), [*map(_numbers, rows)]
-        numbers = {number for each in named for number in each}
+        faults = self._faults(rows, issuer, is_named=True)
+        named = [*map(_numbers, rows)]
+        numbers = {number for numbers in named for number in numbers}
         absent = numbers - self._with_studies(numbers)
-        sought = {each: number for number in absent for each in possible_originals(number)}
-        originals = {sought[each]: each for each in self._with_studies(sought)}
+        sought = {original: number for number in absent for original in possible_originals(number)}
+        originals = {sought[original]: original for original in self._with_studies(sought)}
         valid = [row for row, fault in zip(rows, faults, strict=True) if fault is None]
         return CheckedDecisions(
-            [str(each) if isinstance(each, OtherPerson) else "" for each in faults],
+            [str(fault) if isinstance(fault, OtherPerson) else "" for fault in faults],
             [
-                next((originals[e] for e in each if e in originals and not row.study_uid), "")
-                for row, each in zip(rows, named, strict=True)
+                next(
+                    (
+                        originals[number]
+                        for number in numbers
+                        if number in originals and not row.study_uid
+                    ),
+                    "",
+                )
+                for row, numbers in zip(rows, named, strict=True)
             ],
-            [[number for number in each if number in absent] for each in named],
+            [[number for number in numbers if number in absent] for numbers in named],
             self._growth(valid, issuer),
         )
 
     def _with_studies(self, numbers: Collection[str]) -> set[str]:
-        return {each.patient.number for each in self._resolver.owned(numbers)} if numbers else set()
+        return (
+            {study.patient.number for study in self._resolver.owned(numbers)} if numbers else set()
+        )
 
     def _growth(self, rows: Sequence[Decision], issuer: str) -> dict[str, Growth]:
         """What these rows would add to each list that has a limit."""
@@ -199,11 +219,18 @@ class ExportedDecisions(Component):
             ("restricted patients", OBJECTIONS[:2], limits.MAX_RESTRICTED_PATIENTS),
             ("opt-outs", OBJECTIONS[2:], limits.MAX_OPT_OUTS),
         ):
-            old = {each.patient for each in self._part(kinds[0]).entries()}
-            new = {e for row in rows if row.decision in kinds for e in self._ids(row, issuer)} - old
+            old = {entry.patient for entry in self._part(kinds[0]).entries()}
+            new = {
+                patient
+                for row in rows
+                if row.decision in kinds
+                for patient in self._ids(row, issuer)
+            } - old
             found[name] = Growth(len(old), limit, sorted(map(str, new)))
         pairs = (self._pair(row, issuer) for row in rows if row.decision in OF_PAIRS)
-        keys = {repr(sorted(map(repr, e))) for e in pairs if self._links.between(*e) is None}
+        keys = {
+            repr(sorted(map(repr, pair))) for pair in pairs if self._links.between(*pair) is None
+        }
         count = len(self._links.all()) + len(self._links.rejected())
         found["links and rejected matches"] = Growth(count, limits.MAX_PATIENT_LINKS, sorted(keys))
         return found
@@ -220,20 +247,28 @@ class ExportedDecisions(Component):
         Raises:
             LocalFault: a row is incomplete, or there would be too many objections.
         """
-        read, consents = self._context.executor.read, list[Consent]()
+        read = self._context.executor.read
+        consents = list[Consent]()
         faults = await read(partial(self._faults, rows, issuer, is_named=is_named))
         valid = [row for row, fault in zip(rows, faults, strict=True) if fault is None]
         for kind in OBJECTIONS:
-            ids = {e for row in valid if row.decision is kind for e in self._ids(row, issuer)}
+            ids = {
+                patient
+                for row in valid
+                if row.decision is kind
+                for patient in self._ids(row, issuer)
+            }
             if new := ids - self._listed(kind):
                 await self._part(kind).add(new, is_withdrawal=kind is Kind.WITHDRAWAL)
-        objected, pairs = self._consents.objected(), dict[int, NewDecision]()
+        objected = self._consents.objected()
+        pairs = dict[int, NewDecision]()
         for at, row in enumerate(rows):
             try:
                 if faults[at] is None and row.decision is Kind.CONSENT:
                     consents += await read(self._consents_of, row, issuer, objected)
                 elif faults[at] is None and row.decision in OF_PAIRS:
-                    by, same = row.by or acting_user().name, row.decision is Kind.LINK
+                    by = row.by or acting_user().name
+                    same = row.decision is Kind.LINK
                     pairs[at] = NewDecision(*self._pair(row, issuer), by, same)
                 elif faults[at] is None and row.decision in OF_STUDIES:
                     await self._keep_study(row)
@@ -243,21 +278,23 @@ class ExportedDecisions(Component):
         for at, refusal in zip(pairs, refusals, strict=True):
             faults[at] = refusal
         await self._consents.adopt(consents, ())
-        for each in consents:
-            self._audit.note(Event.CHANGED, patient=each.patient, detail="consent taken over")
-        return [str(each or "") for each in faults]
+        for consent in consents:
+            self._audit.note(Event.CHANGED, patient=consent.patient, detail="consent taken over")
+        return [str(fault or "") for fault in faults]
 
     def _part(self, kind: Kind) -> Objections:
         return self._opt_outs if kind is Kind.OPT_OUT else self._restrictions
 
     def _listed(self, kind: Kind) -> set[PatientId]:
         entries = self._part(kind).entries()
-        return {e.patient for e in entries if kind is Kind.WITHDRAWAL or not e.is_withdrawal}
+        return {
+            entry.patient for entry in entries if kind is Kind.WITHDRAWAL or not entry.is_withdrawal
+        }
 
     def _ids(self, row: Decision, issuer: str) -> set[PatientId]:
         """The IDs that the patient's images have here: some files may name their issuer."""
         issuers = {row.issuer or issuer, _issuer_here(row, row.issuer, issuer)}
-        ids = {self._resolver.shortened(PatientId(row.patient_id, each)) for each in issuers}
+        ids = {self._resolver.shortened(PatientId(row.patient_id, name)) for name in issuers}
         of_any = {PatientId(row.patient_id, "")}  # an objection without an issuer covers all
         return of_any if row.decision in OBJECTIONS and of_any <= ids else ids
 
@@ -283,21 +320,26 @@ class ExportedDecisions(Component):
         self, rows: Sequence[Decision], issuer: str, *, is_named: bool
     ) -> list[LocalFault | None]:
         """For each row, the reason to doubt its patient, if any. Rows that change nothing pass."""
-        listed, faults = {kind: self._listed(kind) for kind in OBJECTIONS}, []
+        listed = {kind: self._listed(kind) for kind in OBJECTIONS}
+        faults = []
         for row in rows:
             row.check()
-            kind, ids = row.decision, self._ids(row, issuer)
+            kind = row.decision
+            ids = self._ids(row, issuer)
             if kind in OBJECTIONS:
                 ids -= listed[kind]
             elif kind is Kind.CONSENT:
-                ids = {each for each in ids if not self._consents.of(each)}
+                ids = {patient for patient in ids if not self._consents.of(patient)}
             elif not (kind is Kind.NO_CONSENT and self._gets_own_consent(row)):
                 ids = set()
-            name, born = row.patient_name, self._born(row.birth_date)
-            patients = [StudyPatient(e.number, e.issuer, name, born) for e in sorted(ids)]
+            name = row.patient_name
+            born = self._born(row.birth_date)
+            patients = [
+                StudyPatient(patient.number, patient.issuer, name, born) for patient in sorted(ids)
+            ]
             if kind in OF_PAIRS and self._links.between(*(pair := self._pair(row, issuer))) is None:
                 patients = [*pair]
-            found = [self._fault(row, each, is_named=is_named) for each in patients]
+            found = [self._fault(row, patient, is_named=is_named) for patient in patients]
             faults.append(next(filter(None, found), None))
         return faults
 
@@ -307,16 +349,17 @@ class ExportedDecisions(Component):
         return bool(row.patient_id and self._consents.is_required and is_absent)
 
     def _fault(self, row: Decision, patient: StudyPatient, *, is_named: bool) -> LocalFault | None:
-        short, is_objection = self._resolver.shortened, row.decision in OBJECTIONS
+        short = self._resolver.shortened
+        is_objection = row.decision in OBJECTIONS
         studies = {
-            each.study_uid
-            for each in self._resolver.owned({patient.number} - {""})
-            if short(each.patient) == short(patient.patient_id)
+            study.study_uid
+            for study in self._resolver.owned({patient.number} - {""})
+            if short(study.patient) == short(patient.patient_id)
             or (is_objection and not patient.issuer)
         }
         found = self._context.archive.study_patients(studies or {patient.study_uid})
-        records = chain.from_iterable(each.records for each in found.values())
-        here = [each for each in map(patient_in, records) if each.number == patient.number]
+        records = chain.from_iterable(study.records for study in found.values())
+        here = [person for person in map(patient_in, records) if person.number == patient.number]
         is_described = patient.patient_name or patient.birth_date or row.study_uid
         if is_described and (doubt := self._doubt(patient, here)):
             return doubt
@@ -335,7 +378,9 @@ class ExportedDecisions(Component):
 
         def is_confirmed(born: str) -> bool:
             described = replace(patient, birth_date=born)
-            return all(compare(each, described, Ids.ONE_ISSUER).is_id_confirmed for each in here)
+            return all(
+                compare(person, described, Ids.ONE_ISSUER).is_id_confirmed for person in here
+            )
 
         meanings = [f"{day:%Y%m%d}" for day in birth_days(patient.birth_date, self._today())]
         if not meanings or any(map(is_confirmed, meanings)):
@@ -354,17 +399,19 @@ class ExportedDecisions(Component):
 
     def _consents_of(self, row: Decision, issuer: str, objected: Collection[str]) -> list[Consent]:
         day = self._consents.checked_day(row.date)
-        new = [each for each in self._ids(row, issuer) if not self._consents.of(each)]
+        new = [patient for patient in self._ids(row, issuer) if not self._consents.of(patient)]
         if new and row.patient_id in objected:
             raise LocalFault(
                 "A patient with this ID is or was restricted here.",
                 "If the consent is newer, record it with `meshpacs patient consent`.",
             )
-        by, now_us = row.by or acting_user().name, self._context.clock.wall()
-        return [Consent(each, by, now_us, day) for each in sorted(new)]
+        by = row.by or acting_user().name
+        now_us = self._context.clock.wall()
+        return [Consent(patient, by, now_us, day) for patient in sorted(new)]
 
     async def _keep_study(self, row: Decision) -> None:
-        uid, executor = row.study_uid, self._context.executor
+        uid = row.study_uid
+        executor = self._context.executor
         if row.decision is Kind.HOLD:
             if not self._holds.is_held(uid):
                 await self._holds.hold(uid, row.reason or "taken over from an export")

@@ -44,9 +44,12 @@ class DeidentifiedMedium:
         unheard: Sequence[str],
     ) -> None:
         """`missing` has for each study the instances that could not be fetched."""
-        self._reviews, self._transcoder = reviews, transcoder
-        self._name, self._view = name, view
-        self._missing, self._unheard = missing, tuple(unheard)
+        self._reviews = reviews
+        self._transcoder = transcoder
+        self._name = name
+        self._view = view
+        self._missing = missing
+        self._unheard = tuple(unheard)
         self.missing = sum(missing.values())
         self._patient: list[Record] = []
         self._studies: list[ExportedStudy] = []
@@ -71,9 +74,11 @@ class DeidentifiedMedium:
         await add_file(new_file, "DICOMDIR", directory)
         not_done = (NotDone(uid, NOT_FETCHED, missing) for uid, missing in self._missing.items())
         return ExportView(
-            studies=tuple(each.study_uid for each in self._studies),
+            studies=tuple(study.study_uid for study in self._studies),
             instances=count,
-            pictures=sum(len(series.pictures) for each in self._studies for series in each.series),
+            pictures=sum(
+                len(series.pictures) for study in self._studies for series in study.series
+            ),
             can_render=bool(self._transcoder.renderable),
             missing=self.missing,
             unheard=self._unheard,

@@ -75,7 +75,7 @@ class Record(Mutable):
     @property
     def size(self) -> int:
         """The record's size in the file, including the records below it."""
-        return 8 + LINKS_BYTES + len(self.content) + sum(each.size for each in self.below)
+        return 8 + LINKS_BYTES + len(self.content) + sum(record.size for record in self.below)
 
 
 def record(kind: str, document: Json, position: int, more: Json | None = None) -> Record:
@@ -102,7 +102,7 @@ def file_record(
     )
     observers = document.get(tag_of("VerifyingObserverSequence"), {}).get("Value", ())
     if kind == "SR DOCUMENT" and observers:
-        times = (text_in(each or {}, "VerificationDateTime") for each in observers)
+        times = (text_in(observer or {}, "VerificationDateTime") for observer in observers)
         more |= attributes(VerificationDateTime=max(times))
     return record(kind, document, position, more)
 
@@ -111,7 +111,7 @@ def write_dicomdir(patients: Sequence[Record], uid: str) -> bytes:
     """The bytes of a DICOMDIR. `uid` identifies the medium."""
 
     def head(first: int) -> bytes:
-        size = sum(each.size for each in patients)
+        size = sum(patient.size for patient in patients)
         root = attributes(
             FileSetID="MESHPACS",
             OffsetOfTheFirstDirectoryRecordOfTheRootDirectoryEntity=first,
@@ -130,14 +130,15 @@ def _items(records: Sequence[Record], at: int) -> Iterator[bytes]:
 
     The first is at offset `at`.
     """
-    for each in records:
-        below, after = at + 8 + LINKS_BYTES + len(each.content), at + each.size
-        yield element_header(ITEM, LINKS_BYTES + len(each.content))
-        yield _offset(0x0004_1400, 0 if each is records[-1] else after)
+    for record in records:
+        below = at + 8 + LINKS_BYTES + len(record.content)
+        after = at + record.size
+        yield element_header(ITEM, LINKS_BYTES + len(record.content))
+        yield _offset(0x0004_1400, 0 if record is records[-1] else after)
         yield write_element(0x0004_1410, "US", b"\xff\xff", explicit=True)  # the record is in use
-        yield _offset(0x0004_1420, below if each.below else 0)
-        yield each.content
-        yield from _items(each.below, below)
+        yield _offset(0x0004_1420, below if record.below else 0)
+        yield record.content
+        yield from _items(record.below, below)
         at = after
 
 

@@ -59,8 +59,8 @@ class Exports(Component):
         missing, unheard = await self._fetch(study_uids, patient_id)
         with noted_as("for the patient"):
             selected = [await self._open(LocalUser(), uid, (), missing[uid]) for uid in missing]
-        selected = [await self._context.executor.read(_readable, each) for each in selected]
-        if not any(each.entries for each in selected):
+        selected = [await self._context.executor.read(_readable, study) for study in selected]
+        if not any(study.entries for study in selected):
             raise Unavailable("No image of these studies can be read.", "See `meshpacs health`.")
         return self._medium(selected, unheard)
 
@@ -99,7 +99,7 @@ class Exports(Component):
         if not view.instances:
             raise LocalFault("The review has left out all instances.", "Look at the review again.")
         _, subjects = await self._reviews.subjects(name)
-        missing, unheard = await self._fetch([each.study_uid for each in subjects])
+        missing, unheard = await self._fetch([subject.study_uid for subject in subjects])
         await self._context.executor.read(self._recipients.check_deidentified_export, missing)
         return DeidentifiedMedium(
             self._reviews, self._transcoder, name, view, missing, sorted(unheard)
@@ -129,8 +129,8 @@ class Exports(Component):
         if patient_id:
             study_uids, unheard = await self._studies_of(patient_id)
         else:
-            first, *others = [await self._patients.person_of(each) for each in study_uids]
-            if not all(first.has(each.study) for each in others):
+            first, *others = [await self._patients.person_of(uid) for uid in study_uids]
+            if not all(first.has(other.study) for other in others):
                 raise LocalFault(
                     "The studies belong to different patients.",
                     "Export each patient alone, or link the Patient IDs if they are one person's.",
@@ -156,7 +156,7 @@ class Exports(Component):
         found = await self._patients.studies(person, names_patient=True)
         names = self._context.names()
         asked = () if found.report is None else found.report.asked
-        unheard = {names[each.node] for each in asked if each.status is not Status.ANSWERED}
+        unheard = {names[member.node] for member in asked if member.status is not Status.ANSWERED}
         unheard.update(map(self._context.name_of, found.withholding))
         matches = (person.study, *found.matches)
         return [first_text(match.record, STUDY_INSTANCE_UID) for match in matches], unheard
@@ -165,7 +165,7 @@ class Exports(Component):
         """Refuse a study of several patients, which shows only after fetching from all clinics."""
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
         found = (await self._patients.search(query, local_only=True)).matches
-        if any(self._patients.is_mixed(each.patients) for each in found):
+        if any(self._patients.is_mixed(match.patients) for match in found):
             raise LocalFault(
                 "The study has images of two patients.",
                 "Export the other studies, or first correct {uid}.",
@@ -177,13 +177,13 @@ class Exports(Component):
         study = await self._gate.open(to, study_uid, Event.EXPORTED, or_part=True)
         await study.leave_out_originals()
         entries = await self._context.executor.read(study.entries)
-        entries = tuple(each for each in entries if not series or each.series_uid in series)
+        entries = tuple(entry for entry in entries if not series or entry.series_uid in series)
         if not entries:
             raise Unavailable("A study is no longer in the archive.", "Search for it again.")
         return SelectedStudy(study, entries, missing)
 
     def _medium(self, selected: Sequence[SelectedStudy], unheard: Collection[str]) -> Medium:
-        count = sum(len(each.entries) for each in selected)
+        count = sum(len(study.entries) for study in selected)
         if count > MAX_EXPORT_INSTANCES:
             raise LocalFault(
                 "The studies have {count} instances, and an export has at most {limit}.",
@@ -197,7 +197,8 @@ def _readable(selected: SelectedStudy) -> SelectedStudy:
 
     Once a file is being sent, it can no longer be left out.
     """
-    study, failed = selected.study, {}
+    study = selected.study
+    failed = {}
     for entry in selected.entries:
         try:
             for index in range(leaf_count(entry.size_bytes)):
@@ -206,7 +207,7 @@ def _readable(selected: SelectedStudy) -> SelectedStudy:
             if is_store_down(fault):
                 raise
             failed[entry] = NotDone(study.uid, str(fault), item=entry.sop_uid)
-    entries = tuple(each for each in selected.entries if each not in failed)
+    entries = tuple(entry for entry in selected.entries if entry not in failed)
     return replace(selected, entries=entries, unreadable=tuple(failed.values()))
 
 

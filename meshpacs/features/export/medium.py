@@ -44,7 +44,7 @@ PICTURE_SIDE = 1600
 PICTURE_QUALITY = 90
 
 READ = frozenset(
-    map(tag_of, {"VerifyingObserverSequence", *(key for each in KEYS.values() for key in each)})
+    map(tag_of, {"VerifyingObserverSequence", *(key for keys in KEYS.values() for key in keys)})
 )
 """The attributes that are kept of each instance while its study is written."""
 
@@ -90,7 +90,7 @@ class Medium:
         self._unheard = tuple(unheard)
         self._patients: dict[tuple[str, str], Record] = {}
         self._studies: list[ExportedStudy] = []
-        self.missing = sum(each.lacking for each in selected)
+        self.missing = sum(study.lacking for study in selected)
         """Instances that could not be fetched or read."""
 
     async def write(self, new_file: NewFile, write_index: WriteIndex) -> ExportView:
@@ -99,12 +99,12 @@ class Medium:
         Raises:
             MeshError: an instance cannot be read any more. The export is useless then.
         """
-        for each in self._selected:
-            with self._context.events.reading(each.study.uid):
-                patients = await self._context.executor.read(arrange, each)
+        for selection in self._selected:
+            with self._context.events.reading(selection.study.uid):
+                patients = await self._context.executor.read(arrange, selection)
                 for patient, all_series in patients.items():
-                    await self._write_study(new_file, each, patient, all_series)
-        entries = [entry for each in self._selected for entry in each.entries]
+                    await self._write_study(new_file, selection, patient, all_series)
+        entries = [entry for study in self._selected for entry in study.entries]
 
         def indexes() -> tuple[bytes, bytes]:
             name = uuid.uuid5(uuid.NAMESPACE_OID, study_root(entries).hex())
@@ -114,18 +114,20 @@ class Medium:
         directory, index = await trio.to_thread.run_sync(indexes)
         await add_file(new_file, "index.html", index)
         await add_file(new_file, "DICOMDIR", directory)
-        not_done = [row for each in self._selected for row in each.unreadable]
-        not_done += (NotDone(e.study.uid, NOT_FETCHED, e.missing) for e in self._selected)
-        written = sum(series.instances for each in self._studies for series in each.series)
+        not_done = [row for study in self._selected for row in study.unreadable]
+        not_done += (NotDone(part.study.uid, NOT_FETCHED, part.missing) for part in self._selected)
+        written = sum(series.instances for study in self._studies for series in study.series)
         return ExportView(
-            studies=tuple(each.study.uid for each in self._selected),
+            studies=tuple(part.study.uid for part in self._selected),
             instances=len(entries),
-            pictures=sum(len(series.pictures) for each in self._studies for series in each.series),
+            pictures=sum(
+                len(series.pictures) for study in self._studies for series in study.series
+            ),
             can_render=bool(self._renderable),
             missing=self.missing,
             unheard=self._unheard,
             tally=Tally.of(len(entries) + self.missing, written, not_done),
-            own_part_only=sum(each.study.part is not None for each in self._selected),
+            own_part_only=sum(selection.study.part is not None for selection in self._selected),
         )
 
     async def _write_study(
@@ -135,21 +137,26 @@ class Medium:
         patient: tuple[str, str],
         all_series: Sequence[Sequence[Instance]],
     ) -> None:
-        study, first = selected.study, all_series[0][0].document
+        study = selected.study
+        first = all_series[0][0].document
         described = (
             "PatientName", "PatientID", "PatientBirthDate", "StudyDate", "StudyTime",
             "StudyDescription",
         )  # fmt: skip
-        name, number, born, date, time, description = (text_in(first, each) for each in described)
+        name, number, born, date, time, description = (
+            text_in(first, keyword) for keyword in described
+        )
         view = ExportedStudy(
             study.uid, name, number, born, date, time, description, selected.lacking
         )
         self._studies.append(view)
-        entries = [each.entry for instances in all_series for each in instances]
+        entries = [instance.entry for instances in all_series for instance in instances]
         view.included = await self._context.executor.read(included_reports, study, entries)
         await self._write_key_images(new_file, study, entries, view)
-        own = (each for each in view.included.reports if each.source is not ReportSource.OTHER)
-        shown_whole = {each.uid for each in own if not each.is_pdf}
+        own = (
+            report for report in view.included.reports if report.source is not ReportSource.OTHER
+        )
+        shown_whole = {report.uid for report in own if not report.is_pdf}
         study_record = record("STUDY", first, len(self._studies))
         self._patients.setdefault(patient, record("PATIENT", first, 0)).below.append(study_record)
         for position, instances in enumerate(all_series, 1):
@@ -161,7 +168,7 @@ class Medium:
                 syntax = await self._write_instance(new_file, path, study, entry)
                 series_record.below.append(file_record(entry, document, index, path, syntax))
             shown = await self._write_pictures(new_file, f"IHE_PDI/{folder}", study, instances)
-            shown.is_report = all(each.entry.sop_uid in shown_whole for each in instances)
+            shown.is_report = all(instance.entry.sop_uid in shown_whole for instance in instances)
             view.series.append(shown)
 
     async def _write_key_images(
@@ -172,7 +179,9 @@ class Medium:
         view: ExportedStudy,
     ) -> None:
         """Write each key image whole, in its window. The index applies the rest of its view."""
-        images = {each.sop_uid: each for each in entries if each.sop_uid in view.included.images}
+        images = {
+            entry.sop_uid: entry for entry in entries if entry.sop_uid in view.included.images
+        }
         for report in view.included.reports:
             key_images = [*zip_longest(report.key_images, report.key_views)][:MAX_KEY_IMAGES]
             for index, ((uid, frame), seen) in enumerate(key_images):
@@ -230,8 +239,8 @@ class Medium:
             if entry.sop_class == uids.ENCAPSULATED_PDF and (pdf := await _document(study, entry)):
                 view.documents.append(f"{folder}/DO{len(view.documents) + 1:06}.PDF")
                 await add_file(new_file, view.documents[-1], pdf)
-        images = [each for each in instances if _number(each.document, "Rows")]
-        view.frames = sum(frames_of(each.document) for each in images)
+        images = [instance for instance in instances if _number(instance.document, "Rows")]
+        view.frames = sum(frames_of(image.document) for image in images)
         for image in (images[i] for i in spread(len(images), MAX_EXPORT_PICTURES)):
             is_clip = len(images) > 1 or image.entry.modality == "US"
             for frame in spread(frames_of(image.document), 1 if is_clip else MAX_EXPORT_PICTURES):
@@ -259,7 +268,7 @@ class Medium:
 
 def rendering_of(document: Json, frame: int, source: str = "") -> Rendering:
     """How a frame of an image becomes a picture for `index.html`."""
-    is_large = max(_number(document, each) for each in ("Rows", "Columns")) > PICTURE_SIDE
+    is_large = max(_number(document, keyword) for keyword in ("Rows", "Columns")) > PICTURE_SIDE
     viewport = (PICTURE_SIDE, PICTURE_SIDE) if is_large else None
     return Rendering(source, frames=(frame,), viewport=viewport, quality=PICTURE_QUALITY)
 
@@ -280,7 +289,8 @@ def arrange(
 
     Without `cached`, the metadata that the index keeps for viewers is neither used nor displaced.
     """
-    study, documents = selected.study, {}
+    study = selected.study
+    documents = {}
     entries: dict[str, list[InstanceEntry]] = {}
     for entry in selected.entries:
         entries.setdefault(entry.series_uid, []).append(entry)
@@ -310,7 +320,7 @@ def arrange(
 
     return {
         patient: sorted(
-            (sorted(each, key=order) for each in all_series.values()),
+            (sorted(series, key=order) for series in all_series.values()),
             key=lambda series: order(series[0]),
         )
         for patient, all_series in patients.items()

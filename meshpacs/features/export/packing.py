@@ -28,7 +28,8 @@ async def zip_stream(send: Write, made: datetime) -> AsyncIterator[NewFile]:
     @asynccontextmanager
     async def new_file(name: str, size: int) -> AsyncIterator[Write]:
         info = zipfile.ZipInfo(name, max(made.timetuple()[:6], EARLIEST))
-        info.file_size, info.external_attr = size, 0o644 << 16
+        info.file_size = size
+        info.external_attr = 0o644 << 16
         with packed.open(info, "w") as member:
 
             async def write(data: bytes | memoryview) -> None:

@@ -116,7 +116,8 @@ def _records(
             series = _tolerant(partial(record, "SERIES", position=position), instances[0].document)
             for index, (entry, document) in enumerate(instances, 1):
                 if entry in files:
-                    path, syntax = f"{place.in_part}/{files[entry].path}", entry.transfer_syntax
+                    path = f"{place.in_part}/{files[entry].path}"
+                    syntax = entry.transfer_syntax
                     make = partial(file_record, entry, position=index, path=path, syntax=syntax)
                     series.below.append(_tolerant(make, document))
             study.below += [series] if series.below else []

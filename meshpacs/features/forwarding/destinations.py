@@ -73,7 +73,8 @@ class Round(Component):
 
     async def note_destination(self, *, is_acknowledged: bool = True) -> None:
         """Record that the destination has some of the study, for whoever erases or corrects it."""
-        rule, context = self.rule, self.node.context
+        rule = self.rule
+        context = self.node.context
         if not self._is_noted:
             clinic = f" ({context.name_of(rule.through)})" if rule.through else ""
             name = rule.destination + clinic
@@ -83,9 +84,9 @@ class Round(Component):
 
     def _is_of_first_sender(self) -> bool:
         receipts = self.study.receipts
-        first = min(receipts, key=lambda each: each.at_us).source.sender
-        due = {each.sop_uid for each in self.entries}
-        return all(each.source.sender == first for each in receipts if each.sop_uids & due)
+        first = min(receipts, key=lambda receipt: receipt.at_us).source.sender
+        due = {entry.sop_uid for entry in self.entries}
+        return all(receipt.source.sender == first for receipt in receipts if receipt.sop_uids & due)
 
     async def save(
         self, sent: Collection[str], refused: Mapping[str, str], *, failed: Collection[str] = ()
@@ -98,7 +99,7 @@ class Round(Component):
                     progress.continuations += 1
                 else:
                     progress.rounds += 1
-                progress.rest_of_round = {each.sop_uid for each in self.entries}
+                progress.rest_of_round = {entry.sop_uid for entry in self.entries}
             progress.sent.update(sent)
             progress.refused.update(refused)
             progress.rest_of_round -= progress.sent
@@ -126,7 +127,7 @@ async def send(round_: Round, page: str) -> None:
 
 
 async def listed_aes(node: NodeService, title: str) -> list[RemoteAe]:
-    return [each for each in await trio.to_thread.run_sync(own_aes, node) if each.title == title]
+    return [ae for ae in await trio.to_thread.run_sync(own_aes, node) if ae.title == title]
 
 
 def unknown_ae(title: str) -> LocalFault:
@@ -154,7 +155,8 @@ class _Answers:
             self._sent.append(entry.sop_uid)
         elif status in statuses.STORE_LATER:
             what = "The AE is out of resources (status {status:04X})."
-            self.fault, self.is_full = Unavailable(what).format(status=status), True
+            self.fault = Unavailable(what).format(status=status)
+            self.is_full = True
             self._failed.append(entry.sop_uid)
         else:
             self._refused[entry.sop_uid] = f"The AE answered {status:04X}."
@@ -168,14 +170,19 @@ class _Answers:
 
     async def save(self) -> None:
         await self._round.save(self._sent, self._refused, failed=self._failed)
-        self._sent, self._refused, self._failed = [], {}, []
+        self._sent = []
+        self._refused = {}
+        self._failed = []
         self.saved_s = trio.current_time()
 
 
 async def _store(round_: Round) -> None:
     """Send by C-STORE. It bypasses `Retrievals`, which would count it as demand for copies."""
-    node, uid, entries = round_.node, round_.study.uid, round_.entries
-    context, answers = node.context, _Answers(round_)
+    node = round_.node
+    uid = round_.study.uid
+    entries = round_.entries
+    context = node.context
+    answers = _Answers(round_)
     if len(known := await listed_aes(node, round_.rule.to)) != 1:
         raise unknown_ae(round_.rule.to)
     keys = await trio.to_thread.run_sync(read_credentials, context.home) if known[0].tls else None
@@ -230,7 +237,7 @@ async def _store_each(
 def _batches(round_: Round) -> Iterator[tuple[str, ...]]:
     """The instances of each order. A member chooses their sequence, so failed ones go apart."""
     most = limits.MAX_DELIVERY_UIDS - 1
-    due = (each.sop_uid for each in round_.entries)
+    due = (entry.sop_uid for entry in round_.entries)
     for _, group in groupby(due, round_.study.progress.failures.get):
         uids = tuple(group)
         yield from (uids[at : at + most] for at in range(0, len(uids), most))
@@ -238,11 +245,13 @@ def _batches(round_: Round) -> Iterator[tuple[str, ...]]:
 
 async def _deliver(round_: Round, member: NodeId) -> None:
     """Let the member that shares the AE send. Releases before 0.6.0 report no refusals."""
-    node, title = round_.node, round_.rule.to
+    node = round_.node
+    title = round_.rule.to
     name = node.context.name_of(member)
     if member not in node.delivery.sharers(title):
         raise Unavailable("{name} no longer shares {title}.").format(name=name, title=title)
-    is_complete, comment = True, ""
+    is_complete = True
+    comment = ""
     for uids in _batches(round_):
         if await round_.is_outdated():
             return
@@ -255,7 +264,8 @@ async def _deliver(round_: Round, member: NodeId) -> None:
                 with trio.move_on_after(LAST_SAVE_S, shield=True):
                     await round_.note_destination()
         if not tally.is_done or tally.total < len(uids) or result.comment == CORRECTED:
-            is_complete, comment = False, result.comment.rstrip(".")
+            is_complete = False
+            comment = result.comment.rstrip(".")
             break
         refused = tally.failed if result.are_refusals else []
         reason = f"The AE has refused it. The log of {name} says why."
@@ -315,24 +325,28 @@ def _signed_headers(secret: str, call_id: str, now_s: int, body: bytes) -> dict[
 
 async def _call_webhook(round_: Round, page: str) -> None:
     """Announce new series. A call is saved first, so that its repetition has the same id."""
-    node, rule, study = round_.node, round_.rule, round_.study
-    context, call_id = node.context, study.progress.call_id
-    entries = [each for each in round_.entries if each.sop_uid in study.progress.call]
+    node = round_.node
+    rule = round_.rule
+    study = round_.study
+    context = node.context
+    call_id = study.progress.call_id
+    entries = [entry for entry in round_.entries if entry.sop_uid in study.progress.call]
     if not entries:
         entries = [*round_.entries]
         # Not random: a backup from before the first attempt must give the same id.
-        call = rule.id, study.uid, study.received_us, sorted(each.sop_uid for each in entries)
+        call = rule.id, study.uid, study.received_us, sorted(entry.sop_uid for entry in entries)
         digest = hmac.digest(rule.secret.encode(), msgspec.json.encode(call), "sha256")
         call_id = f"msg_{digest[:16].hex()}"
 
         def begin(progress: Progress) -> None:
-            progress.call, progress.call_id = {each.sop_uid for each in entries}, call_id
+            progress.call = {entry.sop_uid for entry in entries}
+            progress.call_id = call_id
 
         await round_.change(begin)
     await node.gate.open(LocalUser(), study.uid, None, or_part=True)
     if await round_.is_outdated():
         return
-    series = Counter((each.series_uid, each.modality) for each in entries)
+    series = Counter((entry.series_uid, entry.modality) for entry in entries)
     event = {
         "id": call_id,
         "type": "study.extended" if study.was_sent or study.progress.sent else "study.finished",
@@ -354,10 +368,11 @@ async def _call_webhook(round_: Round, page: str) -> None:
     try:
         await trio.to_thread.run_sync(post, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
     except Unavailable as fault:
-        if not (isinstance(fault, NotPosted) or study.was_offered):  # it has the call all the same
+        # The receiver may have got the call although its answer has failed.
+        if not (isinstance(fault, NotPosted) or study.was_offered):
             audit()
             with trio.CancelScope(shield=True):
                 await round_.note_destination(is_acknowledged=False)
         raise
     audit()
-    await round_.save([each.sop_uid for each in entries], {})
+    await round_.save([entry.sop_uid for entry in entries], {})

@@ -52,10 +52,10 @@ class Echoes:
             return 0
         series = _series(study)
         causes = [
-            each
-            for each in self._sent
-            if each.series == series
-            and each.began_us <= study.received_us <= each.ended_us + ECHO_US
+            transfer
+            for transfer in self._sent
+            if transfer.series == series
+            and transfer.began_us <= study.received_us <= transfer.ended_us + ECHO_US
         ]
         return causes[-1].echoes + 1 if causes else 0
 
@@ -63,6 +63,6 @@ class Echoes:
 def _series(study: Study) -> frozenset[tuple[str, int]]:
     """The sender and the number of instances of each series."""
     sizes = Counter[tuple[str, str]]()
-    for each in study.receipts:
-        sizes[each.source.sender, each.source.series_uid] += len(each.sop_uids)
+    for receipt in study.receipts:
+        sizes[receipt.source.sender, receipt.source.series_uid] += len(receipt.sop_uids)
     return frozenset((sender, size) for (sender, _), size in sizes.items())

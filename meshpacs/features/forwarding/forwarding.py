@@ -44,8 +44,11 @@ KEPT_US = 30 * DAY_US
 GAP_NOTE_US = 7 * DAY_US
 """How long `health` says that receipts were lost."""
 
-GATE_S, SHRINK_S = 60.0, 86_400.0
-"""Seconds between two checks of the withheld studies, and between two removals of old rows."""
+GATE_S = 60.0
+"""Seconds between two checks of the withheld studies."""
+
+SHRINK_S = 86_400.0
+"""Seconds between two removals of old rows."""
 
 
 def _studies(count: int) -> str:
@@ -85,7 +88,9 @@ class Forwarding(Component):
         """Continue where the last process has ended. Without a rule, no file is made."""
         if not self._rules:
             return
-        store, archive, now_us = self.store, self._context.archive, self._context.clock.wall()
+        store = self.store
+        archive = self._context.archive
+        now_us = self._context.clock.wall()
         await store.set_rules(self._rules, gap_us=now_us)
         if self._is_restored:
             await store.note_gap(now_us)
@@ -106,7 +111,8 @@ class Forwarding(Component):
         for name in [name for name, sender in self._senders.items() if sender.is_removed]:
             await self.remove(name)  # a restore has brought it back
             self._outdated_us[name] = self._context.clock.wall()
-        now_s, now_us = trio.current_time(), self._context.clock.wall()
+        now_s = trio.current_time()
+        now_us = self._context.clock.wall()
         if now_s >= self._shrink_s and self.store.exists:
             self._shrink_s = now_s + SHRINK_S
             self.worker.start_soon(self._shrink)
@@ -116,7 +122,8 @@ class Forwarding(Component):
         if now_us < self._looked_us or is_restored != self._is_restored:
             await self.store.end_pauses(now_us)
             self._wake_all()
-        self._looked_us, self._is_restored = now_us, is_restored
+        self._looked_us = now_us
+        self._is_restored = is_restored
         await self._changes.poll()
         if now_s >= self._gate_s:
             self._gate_s = now_s + GATE_S
@@ -129,7 +136,8 @@ class Forwarding(Component):
 
     async def _shrink(self) -> None:
         """Keep only the destinations of old studies, and nothing of old erased ones."""
-        context, after = self._context, ""
+        context = self._context
+        after = ""
         await self.store.shrink(context.clock.wall() - KEPT_US)
         while uids := await self.store.shrunk_studies(after, BATCH):
             erased = filter(self._node.erasures.is_erased, uids)
@@ -182,7 +190,8 @@ class Forwarding(Component):
             LocalFault: its name, a key, the sender or the destination is wrong, or it would not
                 send all that is due and `drop_unmatched` is not set.
         """
-        to, sender = to.strip(), sender.strip()
+        to = to.strip()
+        sender = sender.strip()
         rules.check_name(name)
         rules.check_keys(keys)
         if quiet_s is not None and not 0 <= quiet_s <= MAX_QUIET_S:
@@ -197,7 +206,7 @@ class Forwarding(Component):
             old = self._sender(name) if replace else None
             if old is None:
                 self._check_is_new(name)
-            version = max([self._context.clock.wall(), *(e.version + 1 for e in self._rules)])
+            version = max([self._context.clock.wall(), *(rule.version + 1 for rule in self._rules)])
             old_secret = old.rule.secret if old else ""
             rule = Rule(
                 name=name,
@@ -249,7 +258,7 @@ class Forwarding(Component):
     async def _replace(self, old: RuleSender, new: RuleSender) -> None:
         """Swap two rules. An outdated version counts as removed, so no restore revives it."""
         await new.take_over(old)
-        changed = tuple(new.rule if each.id == new.rule.id else each for each in self._rules)
+        changed = tuple(new.rule if rule.id == new.rule.id else rule for rule in self._rules)
         await trio.to_thread.run_sync(self._file.write, Rules(changed))
         old.stop()
         self._senders[new.rule.name] = new
@@ -287,7 +296,7 @@ class Forwarding(Component):
         if sender == to:
             raise LocalFault("Nothing is sent to the AE that it came from.", "Change --from.")
         aes = await trio.to_thread.run_sync(read_ae_registry, self._context.home.ae_registry_file)
-        if not sender or any(each.title == sender for each in aes):
+        if not sender or any(ae.title == sender for ae in aes):
             return []
         if members := self._node.delivery.sharers(sender):
             raise LocalFault(
@@ -313,7 +322,7 @@ class Forwarding(Component):
             yield phrase(
                 "Letter case matters in {key}. Separate several spellings by a backslash.", key=key
             )
-        for other in (each for each in self._rules if each.to == to and each.name != name):
+        for other in (rule for rule in self._rules if rule.to == to and rule.name != name):
             yield phrase(
                 "The rule {name} has the same destination. A series that matches both goes twice.",
                 name=other.name,
@@ -328,7 +337,7 @@ class Forwarding(Component):
         matches = []
         for uid in uids:
             if own := self._context.archive.own_entries(uid):
-                series = {each.series_uid for each in sender.rule.of_sop_classes(own)}
+                series = {entry.series_uid for entry in sender.rule.of_sop_classes(own)}
                 matches.append(not series.isdisjoint(sender.matching_series(uid)))
         return sum(matches), len(matches)
 
@@ -337,7 +346,7 @@ class Forwarding(Component):
         async with self._changing:
             sender = self._sender(name)
             unsent = await self.store.in_state(sender.rule, *UNSENT)
-            others = tuple(each for each in self._rules if each.name != name)
+            others = tuple(rule for rule in self._rules if rule.name != name)
             await trio.to_thread.run_sync(self._file.write, Rules(others))
             self._senders.pop(name).stop()
             self._audit(sender.rule, "removed")
@@ -405,22 +414,23 @@ class Forwarding(Component):
         """All rules, or one rule with its studies."""
         if name:
             return (await self._view(self._sender(name), (*UNSENT, State.SENT)),)
-        return tuple([await self._view(each) for each in [*self._senders.values()]])
+        return tuple([await self._view(sender) for sender in [*self._senders.values()]])
 
     async def undecided(self) -> list[tuple[str, StudyView]]:
         """The studies that wait for an administrator, each after the name of its rule."""
         return [
-            (rule.name, each) for rule in self._rules for each in await self.store.undecided(rule)
+            (rule.name, study) for rule in self._rules for study in await self.store.undecided(rule)
         ]
 
     async def _view(self, sender: RuleSender, listed: tuple[State, ...] = ()) -> RuleView:
-        rule, counts = sender.rule, await self.store.counts(sender.rule)
-        earlier = (each.reason for each in await self.store.listed(rule, State.WAITING, LISTED))
+        rule = sender.rule
+        counts = await self.store.counts(sender.rule)
+        earlier = (row.reason for row in await self.store.listed(rule, State.WAITING, LISTED))
         reasons = {State.WAITING: sender.cause or next(filter(None, earlier), ""), **REASONS}
-        held = {each.reason for each in await self.store.listed(rule, State.HELD, LISTED)}
+        held = {row.reason for row in await self.store.listed(rule, State.HELD, LISTED)}
         whys = [why for state, why in reasons.items() if why and counts[state].studies]
         whys += (why for why in DOUBTS if why in held)
-        studies = [e for state in listed for e in await self.store.listed(rule, state, LISTED)]
+        studies = [row for state in listed for row in await self.store.listed(rule, state, LISTED)]
         return RuleView(
             name=rule.name,
             to=rule.destination,
@@ -441,7 +451,8 @@ class Forwarding(Component):
         )
 
     async def problems(self) -> list[Problem]:
-        now_us, found = self._context.clock.wall(), []
+        now_us = self._context.clock.wall()
+        found = []
         for view in await self.views():
             if view.waiting and now_us - view.waiting_since_us >= LATE_US:
                 late = Problem(

@@ -52,7 +52,8 @@ class Intake(Component):
         self._ended: list[_OpenReceipt] = []
         """The receipts that take no more instances, until they are closed on the disk."""
         self._interrupted: list[_OpenReceipt] = []
-        self._opening, self._closing = trio.Lock(), trio.Lock()
+        self._opening = trio.Lock()
+        self._closing = trio.Lock()
 
     async def load(self) -> None:
         rows = await self._store.open_receipts()
@@ -107,8 +108,8 @@ class Intake(Component):
     def is_receiving(self, rule: Rule, study_uid: str) -> bool:
         """Whether a study has instances for this rule that are in no closed receipt yet."""
         with self._lock:
-            sources = [*self._open, *(each.source for each in self._ended)]
-        return any(each.study_uid == study_uid and each.counts_for(rule) for each in sources)
+            sources = [*self._open, *(receipt.source for receipt in self._ended)]
+        return any(source.study_uid == study_uid and source.counts_for(rule) for source in sources)
 
     async def close_receipts(self, study_uid: str = "") -> None:
         """Close the receipts whose senders have paused, and those of this study at once."""
@@ -117,7 +118,9 @@ class Intake(Component):
             self._end_paused(study_uid)
             # The check of the archive may still find a file that a kill has left without its row.
             if context.archive.is_checked:
-                self._ended += [each for each in self._interrupted if each not in self._ended]
+                self._ended += [
+                    receipt for receipt in self._interrupted if receipt not in self._ended
+                ]
                 self._interrupted = []
             if not (ended := self._ended):
                 return
@@ -125,18 +128,25 @@ class Intake(Component):
             await self._store.add_receipts(
                 receipts,
                 self._rules(),
-                closed=[each.number for each in ended if each not in self._interrupted],
-                erased={*filter(self._is_erased, (e.source.study_uid for e in ended if e.offered))},
+                closed=[receipt.number for receipt in ended if receipt not in self._interrupted],
+                erased={
+                    *filter(
+                        self._is_erased,
+                        (receipt.source.study_uid for receipt in ended if receipt.offered),
+                    )
+                },
             )
-            for each, receipt in zip(ended, receipts, strict=True):
-                each.earlier |= receipt.sop_uids
+            for reception, receipt in zip(ended, receipts, strict=True):
+                reception.earlier |= receipt.sop_uids
             self._ended = []
             self._on_receipts()
 
     def _end_paused(self, study_uid: str) -> None:
         with self._lock:
             now_us = self._context.clock.wall()
-            pauses = {source: abs(now_us - each.last_us) for source, each in self._open.items()}
+            pauses = {
+                source: abs(now_us - receipt.last_us) for source, receipt in self._open.items()
+            }
             is_quiet = all(pause_us >= PAUSE_US for pause_us in pauses.values())
             for source, pause_us in pauses.items():
                 is_over = is_quiet or pause_us >= OPEN_US or source.study_uid == study_uid
@@ -144,7 +154,8 @@ class Intake(Component):
                     self._ended.append(self._open.pop(source))
 
     def _receipt(self, ended: _OpenReceipt) -> Receipt:
-        own, uid = self._own_instances(ended.source), ended.source.study_uid
+        own = self._own_instances(ended.source)
+        uid = ended.source.study_uid
         if ended.offered is not None:
             if self._is_erased(uid):  # they are hidden already, but the erasure may be stopped
                 own |= ended.offered - self._context.archive.studies_of(ended.offered).keys()
@@ -156,7 +167,8 @@ class Intake(Component):
         if not self._rules():
             return
         await self.close_receipts(moved.source)
-        context, receipts = self._context, []
+        context = self._context
+        receipts = []
         for old in await self._store.receipts(moved.source):
             uids = frozenset(moved.new_uids[uid] for uid in old.sop_uids if uid in moved.new_uids)
             if new := await context.executor.read(context.archive.entries_of, moved.target, uids):

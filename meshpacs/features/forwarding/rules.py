@@ -82,7 +82,7 @@ class Rule(Frozen, kw_only=True):
     def of_sop_classes(self, entries: Iterable[InstanceEntry]) -> list[InstanceEntry]:
         """The instances that match the key SOPClassUID; all, if the rule has no such key."""
         classes = dict(parse_keys(self.keys, Level.IMAGE)).get(SOP_CLASS)
-        return [each for each in entries if not classes or each.sop_class in classes]
+        return [entry for entry in entries if not classes or entry.sop_class in classes]
 
 
 class Rules(Frozen):
@@ -127,7 +127,7 @@ def check_keys(keys: Sequence[str]) -> None:
                 "The key {key} has no value.", "Write KEY=VALUE, or leave the key out."
             ).format(key=name)
         form = r"[0-9.]+" if tag == SOP_CLASS else r"[\w *?-]*" if key.vr == "CS" else None
-        if form and not all(re.fullmatch(form, str(each)) for each in value):
+        if form and not all(re.fullmatch(form, str(item)) for item in value):
             raise LocalFault(
                 "No series can have that value of {key}.",
                 "Separate alternatives by a backslash. There are no other operators.",
@@ -161,7 +161,9 @@ def case_sensitive(keys: Sequence[str]) -> list[str]:
     return [
         key.keyword
         for key, value in found
-        if key and key.vr in ("LO", "SH") and any(str(e) != str(e).swapcase() for e in value)
+        if key
+        and key.vr in ("LO", "SH")
+        and any(str(item) != str(item).swapcase() for item in value)
     ]
 
 

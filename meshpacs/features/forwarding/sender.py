@@ -44,8 +44,11 @@ RETRY_S = 1.0, 60.0
 STUDY_RETRY_US = 120 * SECOND
 """The longest pause of a study that has failed."""
 
-SOON_US, LATER_US = 2 * SECOND, 60 * SECOND
-"""Poll intervals for what announces no change, such as the end of a procedure step."""
+SOON_US = 2 * SECOND
+"""The short poll interval for unannounced changes, such as the end of a procedure step."""
+
+LATER_US = 60 * SECOND
+"""The long poll interval for unannounced changes."""
 
 RESTORED = phrase("This node was restored, and waits for the other clinics.")
 
@@ -84,9 +87,11 @@ def _failed_last(
 ) -> tuple[InstanceEntry, ...]:
     """Put untried instances first, beginning with the SOP classes that have not failed."""
     failures = progress.failures
-    classes = {each.sop_class for each in entries if each.sop_uid in failures}
+    classes = {entry.sop_class for entry in entries if entry.sop_uid in failures}
     return tuple(
-        sorted(entries, key=lambda e: (failures.get(e.sop_uid, 0), e.sop_class in classes))
+        sorted(
+            entries, key=lambda entry: (failures.get(entry.sop_uid, 0), entry.sop_class in classes)
+        )
     )
 
 
@@ -137,14 +142,16 @@ class RuleSender(Component):
         if self._turn is not None or self._is_stopped:
             return
         act_for(ActingUser(f"forwarding rule {self.rule.name}"))
-        self._next_s, pause_s = inf, SOON_US / SECOND
+        self._next_s = inf
+        pause_s = SOON_US / SECOND
         try:
             with trio.CancelScope() as self._turn:
                 while any([await self._check_some(), await self._send_next(page)]):
                     pass
                 pause_s = await self._idle_s()
         finally:
-            self._turn, self._next_s = None, min(self._next_s, trio.current_time() + pause_s)
+            self._turn = None
+            self._next_s = min(self._next_s, trio.current_time() + pause_s)
 
     async def _idle_s(self) -> float:
         check_us = await self._store.next_check_us(self.rule)
@@ -175,8 +182,8 @@ class RuleSender(Component):
     def _due(self, study: Study) -> _Due:
         """Runs in a worker thread. Single instances of the result may have been erased."""
         series = self.matching_series(study.uid)
-        matching = (each for each in study.receipts if each.source.series_uid in series)
-        received = set[str]().union(*(each.sop_uids for each in matching))
+        matching = (receipt for receipt in study.receipts if receipt.source.series_uid in series)
+        received = set[str]().union(*(receipt.sop_uids for receipt in matching))
         due = received - study.progress.sent - study.progress.dismissed
         return _Due(due, next(iter(series.values()), {}))
 
@@ -184,8 +191,8 @@ class RuleSender(Component):
         """The entries of the due instances, in the order of their arrival. For worker threads."""
         archive = self._context.archive
         selected = self.rule.of_sop_classes(archive.study_entries(study.uid))
-        entries = {each.sop_uid: each for each in selected}
-        arrived = (each.sop_uid for each in archive.arrivals(study.uid))
+        entries = {entry.sop_uid: entry for entry in selected}
+        arrived = (arrival.sop_uid for arrival in archive.arrivals(study.uid))
         return [entries[uid] for uid in arrived if uid in due.sop_uids and uid in entries]
 
     @property
@@ -198,7 +205,8 @@ class RuleSender(Component):
 
     async def _judge(self, study: Study, due: _Due) -> tuple[Verdict, tuple[InstanceEntry, ...]]:
         """A study's state, and the instances to send now."""
-        read, progress = self._context.executor.read, study.progress
+        read = self._context.executor.read
+        progress = study.progress
         done = Verdict(State.SENT if progress.sent else State.IDLE)
         if not due.sop_uids:
             return done, ()
@@ -208,13 +216,13 @@ class RuleSender(Component):
             return done, ()
         if await read(contains, await self._withheld(), study.uid):
             return Verdict(State.WITHHELD, REASONS[State.WITHHELD]), ()
-        entries = tuple(each for each in visible if each.sop_uid not in progress.refused)
+        entries = tuple(entry for entry in visible if entry.sop_uid not in progress.refused)
         if not entries:
             return Verdict(State.REFUSED, progress.refused[visible[0].sop_uid]), ()
         if doubt := await self._doubt(study, due, entries):
             return Verdict(State.HELD, doubt, self._context.clock.wall() + LATER_US), ()
         if progress.rounds >= ROUNDS or progress.continuations >= CONTINUATIONS:
-            entries = tuple(each for each in entries if each.sop_uid in progress.rest_of_round)
+            entries = tuple(entry for entry in entries if entry.sop_uid in progress.rest_of_round)
             if not entries:
                 return Verdict(State.HELD, LOOP), ()
         is_old = self._node.decisions.is_from_backup(max(study.received_us, progress.released_us))
@@ -225,20 +233,24 @@ class RuleSender(Component):
 
     async def _doubt(self, study: Study, due: _Due, entries: Collection[InstanceEntry]) -> str:
         """Why this clinic may have no right to pass instances on; empty if there is no reason."""
-        node, archive, read = self._node, self._context.archive, self._context.executor.read
+        node = self._node
+        archive = self._context.archive
+        read = self._context.executor.read
         if node.erasures.is_erased(study.uid):
             returned = (await read(archive.hidden.returned)).get(study.uid, ())
-            if not all(each.is_kept for each in returned):
+            if not all(item.is_kept for item in returned):
                 return RETURNED
         is_released = self.rule.sender or study.progress.released_us >= study.received_us
         if is_released or node.is_only_member:
             return ""
         marks = await read(archive.marks, study.uid)
-        if not (undecided := [each for each in entries if each.series_uid in marks.undecided]):
+        if not (undecided := [entry for entry in entries if entry.series_uid in marks.undecided]):
             return ""
         is_examination = (
             any(map(is_of_device, undecided))
-            and not any(node.delivery.is_shared_here(e.source.sender) for e in study.receipts)
+            and not any(
+                node.delivery.is_shared_here(receipt.source.sender) for receipt in study.receipts
+            )
             and not await read(node.ownership.withdrawing, study.uid)
         )
         return (
@@ -247,7 +259,8 @@ class RuleSender(Component):
 
     async def _unfinished_until(self, study: Study, record: Record) -> Micros | None:
         """When to ask again whether a study is finished; None if it is."""
-        now_us, quiet_s = self._context.clock.wall(), self.rule.quiet_s
+        now_us = self._context.clock.wall()
+        quiet_s = self.rule.quiet_s
         if self._intake.is_receiving(self.rule, study.uid):
             return now_us + SOON_US
         if study.was_finished or study.progress.retried_us >= study.received_us:
@@ -268,7 +281,8 @@ class RuleSender(Component):
 
     async def _check_some(self) -> bool:
         """Work out the states of some changed studies. False: there are none."""
-        clock, verdicts = self._context.clock, []
+        clock = self._context.clock
+        verdicts = []
         for uid in await self._store.to_check(self.rule, clock.wall(), BATCH):
             if study := await self._store.study(self.rule, uid):
                 try:
@@ -288,7 +302,8 @@ class RuleSender(Component):
         free = await self._store.in_state(self.rule, State.WAITING) if withheld else []
 
         def changed() -> list[str]:
-            return [e for e in kept if e not in withheld] + [e for e in free if e in withheld]
+            released = [entry for entry in kept if entry not in withheld]
+            return released + [entry for entry in free if entry in withheld]
 
         if (kept or free) and await self._store.recheck(await self._context.executor.read(changed)):
             self.wake()
@@ -297,7 +312,9 @@ class RuleSender(Component):
 
     async def _send_next(self, page: str) -> bool:
         """Try to send one study. False: there is none, or the rule pauses."""
-        store, rule, clock = self._store, self.rule, self._context.clock
+        store = self._store
+        rule = self.rule
+        clock = self._context.clock
         uid, wait_s = await self._next_attempt()
         if self.is_removed or wait_s > 0:
             return False
@@ -324,8 +341,12 @@ class RuleSender(Component):
 
     async def _send(self, uid: str, page: str) -> None:
         """Judge a study again, and send what is still due."""
-        node, store, rule, context = self._node, self._store, self.rule, self._context
-        read, known = context.executor.read, self._decisions()
+        node = self._node
+        store = self._store
+        rule = self.rule
+        context = self._context
+        read = context.executor.read
+        known = self._decisions()
         if (study := await self._current(uid)) is None:
             return
         correction = await read(context.archive.correction, uid)
@@ -347,7 +368,7 @@ class RuleSender(Component):
                 return False
             if (
                 (now := await self._current(uid)) is None
-                or {each.sop_uid for each in entries} - now.progress.sent - await self.unsent(uid)
+                or {entry.sop_uid for entry in entries} - now.progress.sent - await self.unsent(uid)
                 or await read(context.archive.correction, uid) != correction
                 or await read(contains, await self._withheld(), uid)
                 or node.restored_home.holds_back(self._recipient)
@@ -356,7 +377,9 @@ class RuleSender(Component):
             known = newest
             return False
 
-        own = await read(context.archive.patients_of_instances, [e.sop_uid for e in entries])
+        own = await read(
+            context.archive.patients_of_instances, [entry.sop_uid for entry in entries]
+        )
         accession = stripped_text(own[0][0], ACCESSION) if own else ""  # never another owner's
         round_ = destinations.Round(
             node, store, rule, study, entries, accession, has_news, is_outdated
@@ -364,13 +387,15 @@ class RuleSender(Component):
         began_us = context.clock.wall()
         await destinations.send(round_, page)
         self._echoes.note_sent(study, began_us=began_us, ended_us=context.clock.wall())
-        self.cause, self._pause_s = "", RETRY_S[0]
+        self.cause = ""
+        self._pause_s = RETRY_S[0]
 
     def _failed(self, study: Study, fault: MeshError) -> Verdict:
         """Let a study pause for longer than its rule, so that the next attempt is another's."""
         if fault.what != self.cause:
             log.warning("forwarding_failed", rule=self.rule.name, cause=fault.what)
-        self.cause, now_us = fault.what, self._context.clock.wall()
+        self.cause = fault.what
+        now_us = self._context.clock.wall()
         pause_us = max(abs(now_us - study.received_us) // 10, int(self._pause_s * SECOND))
         return Verdict(State.WAITING, fault.what, now_us + min(pause_us, STUDY_RETRY_US))
 
@@ -385,15 +410,18 @@ class RuleSender(Component):
     def unsent_of(self, study: Study) -> set[str]:
         """Like `unsent`, for rows that were read already. For worker threads."""
         due = self._due(study)
-        return {each.sop_uid for each in self._visible(study, due)} if due.sop_uids else set()
+        return {entry.sop_uid for entry in self._visible(study, due)} if due.sop_uids else set()
 
     async def unmatched_by(self, other: "RuleSender") -> dict[str, set[str]]:
         """The due instances that another version of this rule would not send, by study."""
-        read, found = self._context.executor.read, {}
+        read = self._context.executor.read
+        found = {}
         for uid in await self._store.in_state(self.rule, *State):
             study = await self._store.study(self.rule, uid)
             if study and (due := await read(self.unsent_of, study)):
-                receipts = [each for each in study.receipts if each.source.counts_for(other.rule)]
+                receipts = [
+                    receipt for receipt in study.receipts if receipt.source.counts_for(other.rule)
+                ]
                 if rest := due - await read(other.unsent_of, replace(study, receipts=receipts)):
                     found[uid] = rest
         return found
@@ -404,12 +432,14 @@ class RuleSender(Component):
         Instances that only the new rule selects are dismissed, or it would send those of the past
         30 days. Refusals and releases by staff do not apply to another destination.
         """
-        store, rule = self._store, self.rule
+        store = self._store
+        rule = self.rule
         for uid, added in (await self.unmatched_by(old)).items():
             await self._dismiss(uid, added)
 
         def reset(progress: Progress) -> None:
-            progress.refused, progress.released_us = {}, 0
+            progress.refused = {}
+            progress.released_us = 0
 
         if (rule.to, rule.through) != (old.rule.to, old.rule.through):
             await store.change(rule, await store.in_state(rule, *UNSENT), reset)
@@ -418,7 +448,8 @@ class RuleSender(Component):
         now_us = self._context.clock.wall()
 
         def change(progress: Progress) -> None:
-            progress.refused, progress.retried_us = {}, now_us
+            progress.refused = {}
+            progress.retried_us = now_us
             progress.rounds = progress.continuations = 0
             if is_named:
                 progress.released_us = now_us

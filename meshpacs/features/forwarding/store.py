@@ -141,7 +141,9 @@ class ForwardingStore(SqliteStore):
 
         def work(con: Connection) -> None:
             known = {rule for (rule,) in con.execute("SELECT rule FROM rules")}
-            con.executemany("INSERT INTO rules VALUES (?, ?)", ((e, gap_us) for e in ids - known))
+            con.executemany(
+                "INSERT INTO rules VALUES (?, ?)", ((rule_id, gap_us) for rule_id in ids - known)
+            )
             for removed in known - ids:
                 con.execute("DELETE FROM rules WHERE rule = ?", (removed,))
                 con.execute("DELETE FROM studies WHERE rule = ?", (removed,))
@@ -183,7 +185,7 @@ class ForwardingStore(SqliteStore):
 
         def work(con: Connection) -> None:
             con.executemany("DELETE FROM open_receipts WHERE number = ?", zip(closed))
-            for receipt in (each for each in receipts if each.sop_uids):
+            for receipt in (receipt for receipt in receipts if receipt.sop_uids):
                 uid = receipt.source.study_uid
                 con.execute("INSERT INTO receipts VALUES (?, ?)", (uid, encode(receipt)))
                 for rule in filter(receipt.source.counts_for, rules):
@@ -263,7 +265,9 @@ class ForwardingStore(SqliteStore):
     async def in_state(self, rule: Rule, *states: State) -> list[str]:
         select = "SELECT study_uid FROM studies WHERE rule = ? AND state = ?"
         return await self.do(
-            lambda con: [uid for each in states for (uid,) in con.execute(select, (rule.id, each))]
+            lambda con: [
+                uid for state in states for (uid,) in con.execute(select, (rule.id, state))
+            ]
         )
 
     async def study(self, rule: Rule, uid: str) -> Study | None:
@@ -282,7 +286,9 @@ class ForwardingStore(SqliteStore):
                 received_us=received_us,
                 changes=changes,
                 progress=decode(progress, type=Progress),
-                receipts=[each for each in _receipts(con, uid) if each.source.counts_for(rule)],
+                receipts=[
+                    receipt for receipt in _receipts(con, uid) if receipt.source.counts_for(rule)
+                ],
                 was_finished=bool(finished),
                 was_offered=sent_us is not None,
                 was_sent=bool(sent_us),

@@ -33,7 +33,8 @@ class AeSource:
         private_classes: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """Raises `LocalFault` unless exactly one AE with the title and a port is listed."""
-        title, listed = settings.source, registry.destination(settings.source)
+        title = settings.source
+        listed = registry.destination(settings.source)
         if len(listed) != 1:
             raise LocalFault(
                 "The list of AEs must have exactly one entry {title} with a port.",
@@ -92,7 +93,8 @@ class _Session:
 
     async def retrieve(self, method: str, part: Part, sink: Sink) -> str:
         await self._close()  # it would be idle for long, and sources allow few associations
-        to, level = self._endpoint, Level.STUDY
+        to = self._endpoint
+        level = Level.STUDY
         keys: list[tuple[int, Value]] = [(attributes.STUDY_INSTANCE_UID, (part.study,))]
         if part.series:
             level = Level.SERIES

@@ -54,11 +54,11 @@ class Local(Frozen):
 
     @property
     def size_bytes(self) -> int:
-        return sum(each.size_bytes for each in self.entries.values())
+        return sum(entry.size_bytes for entry in self.entries.values())
 
     @property
     def series_of(self) -> dict[str, str]:
-        return {uid: each.series_uid for uid, each in self.entries.items()}
+        return {uid: entry.series_uid for uid, entry in self.entries.items()}
 
     def lacking(self, contents: Contents) -> tuple[list[str], list[str], bool]:
         """Sort the source's absent instances into missing and erased ones.
@@ -104,17 +104,18 @@ class Arrivals(Component):
 
     def _erasures(self, study_uid: str) -> list[tuple[StudyNote, tuple[bytes, ...]]]:
         """Each erasure with the parts that it names; none if it is of the whole study."""
-        found = (e.note for e in self._notes.table.notes.erasures(self._notes.digest(study_uid)))
+        found = (
+            erasure.note
+            for erasure in self._notes.table.notes.erasures(self._notes.digest(study_uid))
+        )
         return [(note, tuple(parts_of(note))) for note in found if note.act in ERASURES]
 
     async def local(self, study_uid: str, store: MigrationStore) -> Local:
         local = await self._context.executor.read(self._local, study_uid)
         if not local.erased_parts:
             return local
-        parts, moved = (
-            await store.by_uid(local.erased_parts),
-            await self._moves.moved_from(study_uid),
-        )
+        parts = await store.by_uid(local.erased_parts)
+        moved = await self._moves.moved_from(study_uid)
         local = replace(local, erased_parts=parts, moved=moved)
         if local.left_out and len(moved) >= len(parts):
             finding, reason = local.why_erased(min(moved))
@@ -125,8 +126,9 @@ class Arrivals(Component):
         archive = self._context.archive
         owned = self._ownership.parts(study_uid).get(self._context.node, ())
         # Read after `owned`, or a study that is deleted meanwhile would seem another clinic's.
-        here, uids = archive.study_entries(study_uid), {each.sop_uid for each in owned}
-        entries = {each.sop_uid: each for each in here if each.sop_uid in uids}
+        here = archive.study_entries(study_uid)
+        uids = {entry.sop_uid for entry in owned}
+        entries = {entry.sop_uid: entry for entry in here if entry.sop_uid in uids}
         erasures = self._erasures(study_uid)  # read last, to explain what has just vanished
         local = Local(entries, frozenset(part for _, parts in erasures for part in parts))
         if reasons := {note.reason for note, parts in erasures if not parts}:
@@ -134,7 +136,7 @@ class Arrivals(Component):
         if (
             here
             or not any(map(self._ownership.is_ours, archive.manifests(study_uid)))
-            or any(each.study_uid == study_uid for each in archive.losses())
+            or any(loss.study_uid == study_uid for loss in archive.losses())
         ):
             return local
         if erasures:
@@ -186,9 +188,10 @@ class Arrivals(Component):
         """
         if self._settings().is_web:  # it stores any class, and knows of each refusal
             return ""
-        title, private = self._settings().source, self._context.config.config.private_classes
+        title = self._settings().source
+        private = self._context.config.config.private_classes
         reasons = {refused_here(why) for uid in classes if (why := self._refused.pop(uid, ""))}
-        unknown = {e for e in classes.values() if service_of(e, private) is not Service.STORE}
+        unknown = {uid for uid in classes.values() if service_of(uid, private) is not Service.STORE}
         for caller in self._callers.all():
             if caller.title != title or caller.at_us < since_us:
                 continue

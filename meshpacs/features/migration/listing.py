@@ -53,7 +53,8 @@ FIRST_YEAR = 1980
 WHOLE_IDS = 20
 """Patients who are also asked for without a wildcard."""
 
-FIRST_DAY, LAST_DAY = date(1900, 1, 1).toordinal(), date(2099, 12, 31).toordinal()
+FIRST_DAY = date(1900, 1, 1).toordinal()
+LAST_DAY = date(2099, 12, 31).toordinal()
 
 NO_DAY = "18000101"
 """A day without studies, to see whether the source answers a kind of query at all."""
@@ -88,7 +89,7 @@ def _count(row: Keys, tag: int) -> int | None:
 
 
 def _digits(row: Keys, tag: int) -> str:
-    return "".join(each for each in row.get(tag, "") if each in string.digits)
+    return "".join(char for char in row.get(tag, "") if char in string.digits)
 
 
 def _is_findable(row: Keys, tag: int) -> bool:
@@ -160,8 +161,8 @@ class StudyLister(Component):
         else:
             self._has_gaps = True
         ids = {row.get(PATIENT_ID, "").strip() for row in (self._first or {}).values()}
-        for each in sorted(ids - {""})[:WHOLE_IDS]:
-            await self._ask({PATIENT_ID: each})
+        for patient_id in sorted(ids - {""})[:WHOLE_IDS]:
+            await self._ask({PATIENT_ID: patient_id})
         await self._ask({STUDY_DATE: f"-{_day(FIRST_DAY)}"})  # some sort an empty date first
         may_be_limited = self.is_limited or (self._ignores_ids and self.largest >= LEAST_LIMIT)
         if self._has_bad_uids or (self._has_gaps and may_be_limited):
@@ -171,7 +172,8 @@ class StudyLister(Component):
 
     async def run_since(self, since: date) -> None:
         """List the studies from a day on, with few queries and without a proof."""
-        self._least_limit, keys = LEAST_LIMIT, {STUDY_DATE: f"{since:%Y%m%d}-{_day(LAST_DAY)}"}
+        self._least_limit = LEAST_LIMIT
+        keys = {STUDY_DATE: f"{since:%Y%m%d}-{_day(LAST_DAY)}"}
         if self._is_full(await self._ask(keys)):
             await self._by_date(since.toordinal(), LAST_DAY)
             if await self._accepts(keys, ""):
@@ -179,7 +181,8 @@ class StudyLister(Component):
 
     async def _ask(self, keys: Keys) -> Answer:
         answer = await self._find(Level.STUDY, {**RETURNED, **keys})
-        rows, studies = {}, []
+        rows = {}
+        studies = []
         for row in answer.rows:
             if not is_uid(uid := row.get(STUDY_INSTANCE_UID, "")) or {"*", "?"} & {*uid}:
                 self._has_bad_uids = True
@@ -192,7 +195,8 @@ class StudyLister(Component):
         self.largest = max(self.largest, len(answer.rows))
         self._most_studies = max(self._most_studies, len(rows))
         if self._first is None:
-            self._first, self.is_limited = rows, answer.cut
+            self._first = rows
+            self.is_limited = answer.cut
             for tag, uids in self._unconfirmed.items():
                 uids.update(uid for uid, row in rows.items() if _is_findable(row, tag))
         elif not rows.keys() <= self._first.keys():
@@ -270,7 +274,9 @@ class StudyLister(Component):
         if not answer.rows:
             return answer.cut
         if not any(map(matches, answer.rows)):
-            self._ignores_dates = self._ignores_dates or any(_digits(e, tag) for e in answer.rows)
+            self._ignores_dates = self._ignores_dates or any(
+                _digits(row, tag) for row in answer.rows
+            )
             return False
         return self._is_full(answer)
 
@@ -282,14 +288,15 @@ class StudyLister(Component):
             may_be_limited = self.is_limited or self.largest >= LEAST_LIMIT
             if self._is_full(answer) and has_undated and may_be_limited:
                 self._has_gaps = True
-        tried, first = {*"*?\\"}, frozenset() if prefix else FIRST_CHARACTERS
+        tried = {*"*?\\"}
+        first = frozenset() if prefix else FIRST_CHARACTERS
         while len(prefix) < LONGEST and (left := (self._characters | first) - tried):
             tried.add(character := min(left))
             if not (longer := prefix + character).strip():
                 continue  # leading spaces do not count
             answer = await self._ask({**keys, PATIENT_ID: f"{longer}*"})
             begins = {row.get(PATIENT_ID, "")[: len(longer)] for row in answer.rows}
-            matching = {each for each in begins if each.lower() == longer.lower()}
+            matching = {start for start in begins if start.lower() == longer.lower()}
             self._ignores_case = self._ignores_case or bool(matching - {longer})
             is_repeated = self._ignores_case and character.swapcase() in tried - {character}
             if is_repeated or not self._is_full(answer):
@@ -345,7 +352,8 @@ async def list_instances(
         return rows, answer.cut or 0 < limit == count or (0 < limit < count and len(rows) < count)
 
     async def confirmed(series: str, uids: Collection[str], size: int) -> set[str]:
-        found, left = set[str](), sorted(uids)
+        found = set[str]()
+        left = sorted(uids)
         for at in range(0, len(left), size):
             keys = {SERIES_INSTANCE_UID: series, SOP_INSTANCE_UID: "\\".join(left[at : at + size])}
             found.update((await ask(Level.IMAGE, keys, SOP_INSTANCE_UID))[0])
@@ -360,7 +368,8 @@ async def list_instances(
         keys = {SERIES_INSTANCE_UID: series, SOP_INSTANCE_UID: "", SOP_CLASS_UID: ""}
         rows, is_cut = await ask(Level.IMAGE, keys, SOP_INSTANCE_UID)
         contents.classes |= {uid: row.get(SOP_CLASS_UID, "") for uid, row in rows.items()}
-        uids, count = set(rows), _count(listed.get(series, {}), INSTANCES_OF_SERIES)
+        uids = set(rows)
+        count = _count(listed.get(series, {}), INSTANCES_OF_SERIES)
         if count is None or count > len(rows):
             others = [uid for uid, its in known.items() if its == series and uid not in uids]
             size = LEAST_LIMIT if is_cut and not rows else min(len(rows), 50)

@@ -94,7 +94,8 @@ class Migration:
         self._fault = ""
         """Why `_work` is None."""
         self._failed = 0
-        self._deciding, self._working = trio.Lock(), trio.Lock()
+        self._deciding = trio.Lock()
+        self._working = trio.Lock()
         self._saving = trio.Lock()
         context.events.deleted.add(self._note_deleted)
         context.events.parts_erased.add(self._note_erased)
@@ -160,7 +161,8 @@ class Migration:
     async def _work_once(self) -> None:
         if not self._is_active or self._open_source is None:
             return
-        store, source = self._running_store(), await self._open_source(self.settings)
+        store = self._running_store()
+        source = await self._open_source(self.settings)
         if not await store.totals():  # the file may have been lost
             self._progress.completeness = Completeness.UNKNOWN
         self._work = Work(
@@ -197,7 +199,8 @@ class Migration:
 
     async def _tell_replication(self) -> None:
         """Have replication evaluate released studies again, even after a crash."""
-        executor, unreleased = self._context.executor, self._unreleased
+        executor = self._context.executor
+        unreleased = self._unreleased
         await self._patients.release_checked()
         while uids := await executor.read(unreleased.untold):
             await executor.write(self._context.archive.note_changed, uids)
@@ -242,14 +245,16 @@ class Migration:
                 if is_new and verify:
                     await store.begin_verification()
                     progress.verification_began_us = self._context.clock.wall()
-                    progress.verifying, progress.verification_ended_us = True, 0
+                    progress.verifying = True
+                    progress.verification_ended_us = 0
                 elif not verify:
                     await store.try_again()
-                    progress.copying, progress.stopped = True, False
+                    progress.copying = True
+                    progress.stopped = False
                 progress.settings = settings
                 await self._replace(progress)
             what = "verification" if verify else "migration"
-            released = ", new studies are released" * settings.release_new
+            released = ", new studies are released" if settings.release_new else ""
             self._audit.note(Event.CHANGED, detail=f"{what} from {source} started{released}")
 
     async def stop(self) -> None:
@@ -275,7 +280,8 @@ class Migration:
     async def _replace(self, progress: Progress) -> None:
         with trio.CancelScope(shield=True):  # the client may hang up
             await trio.to_thread.run_sync(self._file.write, progress)
-        self._progress, self._fault = progress, ""
+        self._progress = progress
+        self._fault = ""
 
     async def release(
         self, study_uids: Collection[str] | None = None, *, undecided: bool = False
@@ -310,11 +316,12 @@ class Migration:
         return [uid for uid, wait in waits if wait is not Wait.NOTHING and uid not in running]
 
     async def view(self) -> MigrationView:
-        view, uids = await self._view(), self.undecided()
+        view = await self._view()
+        uids = self.undecided()
         if not uids:
             return view
         shown = dict.fromkeys(islice(uids, SHOWN_FAILURES))
-        remarks = {e.study_uid: e for e in await self._running_store().patient_remarks(shown)}
+        remarks = {row.study_uid: row for row in await self._running_store().patient_remarks(shown)}
         unchecked = phrase("Its patient was not compared with the source's.")
         studies = tuple(remarks.get(uid) or FailedStudy(uid, "", unchecked) for uid in shown)
         return replace(view, undecided=len(uids), undecided_studies=studies)
@@ -323,16 +330,21 @@ class Migration:
         if not self.settings.source:
             return MigrationView(phase=Phase.NONE, unreleased=len(self._unreleased))
         # First the state, so that the counts are not older than a phase that says they are final.
-        progress, work, store = copy(self._progress), self._work, self._running_store()
-        settings, totals = progress.settings, await store.totals()
-        waiting, copied = totals[State.WAITING], totals[State.COPIED]
+        progress = copy(self._progress)
+        work = self._work
+        store = self._running_store()
+        settings = progress.settings
+        totals = await store.totals()
+        waiting = totals[State.WAITING]
+        copied = totals[State.COPIED]
         every = Totals(*map(sum, zip(*totals.values(), strict=True)))
         self._failed = totals[State.FAILED].studies
         if not (progress.copying or progress.verifying):
             phase = Phase.STOPPED if progress.stopped or waiting.studies else Phase.FINISHED
         else:
             phase = Phase.LISTING if work is None else work.phase(waiting.studies)
-        remarks, is_over = await store.remark_totals(), phase in ENDS
+        remarks = await store.remark_totals()
+        is_over = phase in ENDS
         view = MigrationView(
             phase=phase,
             unreleased=len(self._unreleased),
@@ -357,14 +369,15 @@ class Migration:
             failures=await store.reasons(State.FAILED, SHOWN_FAILURES),
             remarks=remarks,
             tally=await _tally(store, totals) if is_over else None,
-            remarked={each: await store.remarked(each, SHOWN_FAILURES) for each in remarks},
+            remarked={remark: await store.remarked(remark, SHOWN_FAILURES) for remark in remarks},
             verification=await self._verification(progress, store, every.verified),
         )
         if not copied.instances:
             return view
         rest = (waiting.expected - waiting.instances) * copied.size_bytes // copied.instances
         rest = max(0, rest + waiting.uncounted * copied.size_bytes // copied.studies)
-        now_s, bytes_s = self._context.clock.wall_s(), work and work.bytes_s
+        now_s = self._context.clock.wall_s()
+        bytes_s = work and work.bytes_s
         left_s = settings.seconds_for(rest, bytes_s, now_s) if bytes_s and rest else None
         space = await self._context.executor.read(space_left, self._context)
         return replace(
@@ -378,11 +391,12 @@ class Migration:
     async def _verification(
         progress: Progress, store: MigrationStore, studies: int
     ) -> VerificationView | None:
-        began_us, ended_us = progress.verification_began_us, progress.verification_ended_us
+        began_us = progress.verification_began_us
+        ended_us = progress.verification_ended_us
         if not began_us or not (ended_us or progress.verifying):
             return None
         findings = await store.finding_totals()
-        differs = any(n for e, n in findings.items() if e not in NO_DIFFERENCE)
+        differs = any(n for finding, n in findings.items() if finding not in NO_DIFFERENCE)
         agrees = bool(ended_us and not differs)
         return VerificationView(began_us, ended_us, studies, findings, agrees)
 
@@ -394,18 +408,21 @@ class Migration:
         """
         if not self.settings.source:
             raise LocalFault("No migration was started.")
-        clinic, now_us = self._context.config.config.name, self._context.clock.wall()
+        clinic = self._context.config.config.name
+        now_us = self._context.clock.wall()
         return report_text(
             self._running_store(), await self.view(), self.undecided(), clinic, now_us
         )
 
     def problems_of_status(self) -> Iterator[Problem]:
         """The problems for `status`. It omits the notes, which only `health` shows."""
-        return (each for each in self.problems() if each.level is not Health.FINE)
+        return (problem for problem in self.problems() if problem.level is not Health.FINE)
 
     def problems(self) -> Iterator[Problem]:
         """The findings of `meshpacs status` and `health`."""
-        context, progress, work = self._context, self._progress, self._work
+        context = self._context
+        progress = self._progress
+        work = self._work
         obstacle = self._fault if self._is_active else ""
         if work and work.obstacle and trio.current_time() > work.obstacle_since_s + OBSTACLE_S:
             obstacle = work.obstacle
@@ -449,9 +466,10 @@ async def _tally(store: MigrationStore, totals: Mapping[State, Totals]) -> Tally
     """The closing count of the listed studies, by outcome."""
     rows = [NotDone("", phrase("Left for the next run."), totals[State.WAITING].studies)]
     for state in (State.FAILED, State.LEFT_OUT):
-        named, is_fault = await store.reasons(state, MAX_TALLY_ROWS // 10), state is State.FAILED
-        rows += (NotDone(each.study_uid, each.reason, is_fault=is_fault) for each in named)
+        named = await store.reasons(state, MAX_TALLY_ROWS // 10)
+        is_fault = state is State.FAILED
+        rows += (NotDone(study.study_uid, study.reason, is_fault=is_fault) for study in named)
         rest = max(0, totals[state].studies - len(named))
         rows.append(NotDone("", phrase("The report names them."), rest, is_fault=is_fault))
-    listed = sum(each.studies for each in totals.values())
+    listed = sum(total.studies for total in totals.values())
     return Tally.of(listed, totals[State.COPIED].studies, rows, "studies")

@@ -108,10 +108,13 @@ def _flaw(tag: int, listed: str, here: str) -> str:
 
 def differences(listed: Keys, patients: Sequence[Record]) -> Differences:
     """Compare a listed patient with each patient of a study. Case and accents do not count."""
-    found, flawed = Differences(), set[int]()
+    found = Differences()
+    flawed = set[int]()
     for tag in KEYWORDS:
         value = _clean(tag, listed.get(tag, ""))
-        for here in sorted({_clean(tag, stripped_text(each, tag)) for each in patients} - {value}):
+        for here in sorted(
+            {_clean(tag, stripped_text(patient, tag)) for patient in patients} - {value}
+        ):
             if tag == PATIENT_NAME and (
                 are_same_name(value, here) or _words(value) == _words(here)
             ):
@@ -186,7 +189,8 @@ class PatientCheck(Component):
 
     async def _correct(self, store: MigrationStore, uid: str, listed: Keys) -> None:
         found, patients = await self._differences(uid, listed)
-        checksum, before = _checksum(uid, listed), await store.patient_checksum(uid)
+        checksum = _checksum(uid, listed)
+        before = await store.patient_checksum(uid)
         if not found.values:
             await store.drop_remarks(uid, Remark.NOT_CORRECTED, Remark.KEPT, Remark.UNCLEAR)
             if found.unusable and await store.patient_checksum(uid) is None:
@@ -196,7 +200,8 @@ class PatientCheck(Component):
             await store.remark(uid, Remark.KEPT, found.detail, checksum)
             return
         if not (obstacle := self._obstacle(uid, found, patients)):
-            await store.remark(uid, Remark.CORRECTED, found.detail, before)  # first, for a crash
+            # Note the former values first, so that a crash cannot lose them.
+            await store.remark(uid, Remark.CORRECTED, found.detail, before)
             try:
                 await self._corrections.correct(
                     uid, "", found.values, confirmed=True, is_listed=True
@@ -213,11 +218,11 @@ class PatientCheck(Component):
         """Why only a user may correct a study; empty if the migration may."""
         if found.has_other_id and uid not in self._unreleased:
             return phrase("Other clinics may have it already.")
-        if len({stripped_text(each, PATIENT_ID) for each in patients}) > 1:
+        if len({stripped_text(patient, PATIENT_ID) for patient in patients}) > 1:
             return phrase("It has images with several Patient IDs.")
         if found.has_other_id and PATIENT_ID not in found.values:
             return phrase("The listed values may be another person's.")
-        signers = [each.note.by for each in self._notes.table.notes.all(Act.CORRECT)]
+        signers = [correction.note.by for correction in self._notes.table.notes.all(Act.CORRECT)]
         if signers.count(self._context.node) >= MAX_MIGRATION_CORRECTIONS:
             limit = MAX_MIGRATION_CORRECTIONS
             return phrase(

@@ -26,7 +26,8 @@ async def report_text(
 ) -> AsyncIterator[str]:
     """The report in pieces."""
     yield csv_text([COLUMNS, *_summary(view, clinic, now_us)], ",")
-    after, number = "", 0
+    after = ""
+    number = 0
     while studies := await store.studies_after(after):
         after = studies[-1][0]
         rows = (
@@ -35,12 +36,14 @@ async def report_text(
             if state != State.COPIED or not view.verification
         )
         yield csv_text(rows, ",")
-    yield csv_text((("remark", "patient_undecided", "", e, "", "", "") for e in undecided), ",")
+    yield csv_text((("remark", "patient_undecided", "", uid, "", "", "") for uid in undecided), ",")
     for remark in view.remarks:
         after = ""
         while remarked := await store.remarked(remark, AT_ONCE, after):
             after = remarked[-1].study_uid
-            rows = (("remark", remark, "", e.study_uid, e.date, "", e.reason) for e in remarked)
+            rows = (
+                ("remark", remark, "", row.study_uid, row.date, "", row.reason) for row in remarked
+            )
             yield csv_text(rows, ",")
     while view.verification and (findings := await store.findings_after(number)):
         number = findings[-1][0]

@@ -88,13 +88,13 @@ class Settings(Frozen):
     def is_open(self, unix_s: float) -> bool:
         """Whether a time is within the hours."""
         at = _in_week(unix_s)
-        return not self.hours or any(each.applies(*at) for each in _read_hours(self.hours))
+        return not self.hours or any(period.applies(*at) for period in _read_hours(self.hours))
 
     def seconds_for(self, size_bytes: float, bytes_s: float, now_s: float) -> float | None:
         """Seconds to copy `size_bytes` from now on, if the source sends `bytes_s`."""
         step_s = 60 * STEP_MINUTES
         speeds = [
-            min(bytes_s, self.speed_at(now_s + at_s)) * self.is_open(now_s + at_s)
+            min(bytes_s, self.speed_at(now_s + at_s)) if self.is_open(now_s + at_s) else 0.0
             for at_s in range(0, WEEK_S, step_s)
         ]
         if not any(speeds):
@@ -104,7 +104,8 @@ class Settings(Frozen):
         for speed in speeds:
             if left <= speed * step_s:
                 return took_s + (left / speed if speed else 0)
-            left, took_s = left - speed * step_s, took_s + step_s
+            left = left - speed * step_s
+            took_s = took_s + step_s
         return took_s
 
 
@@ -120,7 +121,7 @@ def _read_hours(texts: tuple[str, ...]) -> tuple[Hours, ...]:
 
 def _check_address(address: str) -> None:
     """Check a source's address. No error quotes it, as it may contain a password."""
-    if any(each in address for each in "@?#"):
+    if any(char in address for char in "@?#"):
         raise LocalFault(
             "The address must not contain a user, a password or parameters.",
             "Give the user separately.",

@@ -27,7 +27,8 @@ _COUNT = """
         instances = instances + excluded.instances, bytes = bytes + excluded.bytes,
         verified = verified + excluded.verified;
 """
-_ADD, _SUBTRACT = _COUNT.format(row="new", sign=""), _COUNT.format(row="old", sign="-")
+_ADD = _COUNT.format(row="new", sign="")
+_SUBTRACT = _COUNT.format(row="old", sign="-")
 
 SCHEMA = f"""
 CREATE TABLE IF NOT EXISTS studies (
@@ -123,18 +124,18 @@ class MigrationStore(SqliteStore):
         super().__init__(path, SCHEMA)
 
     async def _run(self, *statements: str) -> None:
-        await self.do(lambda con: [con.execute(each) for each in statements])
+        await self.do(lambda con: [con.execute(statement) for statement in statements])
 
     async def clear(self) -> None:
         tables = "studies", "totals", "findings", "finding_totals", "listed", "remarks"
-        await self._run(*(f"DELETE FROM {each}" for each in tables))  # noqa: S608
+        await self._run(*(f"DELETE FROM {table}" for table in tables))  # noqa: S608
 
     async def begin_listing(self) -> None:
         await self._run("DELETE FROM listed")
 
     async def add(self, studies: Sequence[ListedStudy], *, growing: bool = False) -> None:
         """Add studies. Queue one again if its count has changed, or is unknown and may grow."""
-        rows = [(each.uid, each.moment, each.instances, growing) for each in studies]
+        rows = [(study.uid, study.moment, study.instances, growing) for study in studies]
 
         def add(con: sqlite3.Connection) -> None:
             con.executemany("INSERT OR IGNORE INTO listed VALUES (?)", (row[:1] for row in rows))
@@ -234,7 +235,7 @@ class MigrationStore(SqliteStore):
         await self.execute("REPLACE INTO remarks VALUES (?, ?, ?, ?, ?)", *row)
 
     async def drop_remarks(self, uid: str, *remarks: Remark) -> None:
-        rows = [(uid, each) for each in remarks]
+        rows = [(uid, remark) for remark in remarks]
         await self.execute_many("DELETE FROM remarks WHERE uid = ? AND remark = ?", rows)
 
     async def patient_checksum(self, uid: str) -> int | None:
@@ -243,7 +244,7 @@ class MigrationStore(SqliteStore):
 
     async def remark_totals(self) -> dict[str, int]:
         found = dict(await self.execute("SELECT remark, count(*) FROM remarks GROUP BY remark"))
-        return {each.value: found[each] for each in Remark if each in found}
+        return {remark.value: found[remark] for remark in Remark if remark in found}
 
     async def remarked(self, remark: str, limit: int, after: str = "") -> tuple[FailedStudy, ...]:
         """The next studies with a remark, in the order of UIDs."""
@@ -257,14 +258,16 @@ class MigrationStore(SqliteStore):
     # ------------------------------------------------------------ erased instances
 
     async def note_erased(self, entries: Collection[InstanceEntry]) -> None:
-        rows = [(part_name(each.sop_uid, each.root), part_name(each.sop_uid)) for each in entries]
+        rows = [
+            (part_name(entry.sop_uid, entry.root), part_name(entry.sop_uid)) for entry in entries
+        ]
         await self.execute_many("REPLACE INTO erased VALUES (?, ?)", rows)
 
     async def by_uid(self, parts: Collection[bytes]) -> frozenset[bytes]:
         """These part names of erasures, each replaced by the name of its UID alone, if known."""
         query = "SELECT coalesce((SELECT by_uid FROM erased WHERE part = ?1), ?1)"
         return await self.do(
-            lambda con: frozenset(con.execute(query, (each,)).fetchone()[0] for each in parts)
+            lambda con: frozenset(con.execute(query, (part,)).fetchone()[0] for part in parts)
         )
 
     # ------------------------------------------------------------ verification
@@ -282,12 +285,12 @@ class MigrationStore(SqliteStore):
         """Store the findings of a study, and its new state if the comparison has revealed one."""
 
         def note(con: sqlite3.Connection) -> None:
-            for each in findings:
-                con.execute("INSERT INTO findings VALUES (?, ?, ?, ?, ?)", (uid, *each))
+            for difference in findings:
+                con.execute("INSERT INTO findings VALUES (?, ?, ?, ?, ?)", (uid, *difference))
                 con.execute(
                     "INSERT INTO finding_totals VALUES (?1, ?2)"
                     " ON CONFLICT (finding) DO UPDATE SET count = count + ?2",
-                    (each.finding, each.instances or 1),
+                    (difference.finding, difference.instances or 1),
                 )
             con.execute("UPDATE studies SET verified = 1 WHERE uid = ?", (uid,))
             if result is not None:
@@ -304,7 +307,7 @@ class MigrationStore(SqliteStore):
 
     async def finding_totals(self) -> dict[str, int]:
         found = dict(await self.execute("SELECT * FROM finding_totals"))
-        return {each.value: found.get(each, 0) for each in Finding}
+        return {finding.value: found.get(finding, 0) for finding in Finding}
 
     async def findings_after(self, number: int) -> list[tuple[int, str, str, str, int, str, str]]:
         """The next findings, each as number, Study Instance UID, date and the `Compared` fields."""

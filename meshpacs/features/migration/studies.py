@@ -96,7 +96,9 @@ class StudyCopier(Component):
         return replace(result, new_bytes=max(0, result.size_bytes - local.size_bytes))
 
     async def _copy(self, session: Session, study: ListedStudy, local: Local, limit: int) -> Result:
-        began_us, whole, reason = self._context.clock.wall(), Part(study.uid), ""
+        began_us = self._context.clock.wall()
+        whole = Part(study.uid)
+        reason = ""
         was_sent = study.was_copied  # the source has reported once that it has sent all of it
         if not local.entries and not local.erased_parts:
             local, reason = await self._retrieve(session, whole, local)
@@ -131,7 +133,8 @@ class StudyCopier(Component):
             futile = 0
             for part in _parts(study.uid, contents, missing, size):
                 local, failure = await self._retrieve(session, part, local)
-                reason, futile = failure or reason, futile + 1 if failure else 0
+                reason = failure or reason
+                futile = futile + 1 if failure else 0
                 if futile == FUTILE_REQUESTS:
                     break
         raise AssertionError
@@ -163,7 +166,8 @@ class StudyCopier(Component):
         after = before
         for method in self._methods:
             sink = _Sink(self._context, self._arrivals, self._bucket)
-            await self._bucket.take(SMALL_BYTES + 1)  # waits off the debt of earlier requests
+            # Wait until the rate limit has caught up with the earlier requests.
+            await self._bucket.take(SMALL_BYTES + 1)
             try:
                 with ungrouped():
                     reason = await session.retrieve(method, part, sink)
@@ -195,7 +199,7 @@ class StudyCopier(Component):
             found = list(_findings(local, contents, await self._damaged(local)))
             if local.entries and not contents.is_gone:
                 found += await self._patients.compare(self._store, session, study.uid)
-        kinds = {each.finding for each in found}
+        kinds = {difference.finding for difference in found}
         if kinds & {Finding.MISSING, Finding.DAMAGED, Finding.OTHER_PATIENT}:
             return found, local.result(State.WAITING)
         if contents.is_gone and not local.entries:
@@ -209,7 +213,8 @@ class StudyCopier(Component):
 
     async def _damaged(self, local: Local) -> dict[str, str]:
         """The instances that cannot be read here, with the cause."""
-        archive, damaged = self._context.archive, dict[str, str]()
+        archive = self._context.archive
+        damaged = dict[str, str]()
 
         def read() -> None:
             for uid, entry in local.entries.items():
@@ -255,7 +260,7 @@ def _parts(study_uid: str, contents: Contents, missing: list[str], size: int) ->
     if is_first and ("" in contents.cut or not contents.series_of):
         yield Part(study_uid)
         return
-    by_series: dict[str, list[str]] = {each: [] for each in sorted(contents.cut) if each}
+    by_series: dict[str, list[str]] = {series: [] for series in sorted(contents.cut) if series}
     for uid in missing:
         by_series.setdefault(contents.series_of[uid], []).append(uid)
     for series, uids in by_series.items():

@@ -139,7 +139,8 @@ class MigrationView(Frozen, kw_only=True):
     @property
     def all_agree(self) -> bool:
         """Whether the last verification covered all of the source, and found no difference."""
-        verified, is_proven = self.verification, self.completeness is Completeness.PROVEN
+        verified = self.verification
+        is_proven = self.completeness is Completeness.PROVEN
         return bool(
             verified and verified.agrees and is_proven and 0 < verified.studies == self.listed
         )

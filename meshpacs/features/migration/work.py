@@ -93,8 +93,10 @@ class Work(Component):
         self._listed = trio.Event()
         self._has_dated = trio.Event()
         self._choosing = trio.Lock()
-        self._copying, self._new_failures = trio.CancelScope(), 0
-        self._copied_bytes, self._busy_s = 0, 0.0
+        self._copying = trio.CancelScope()
+        self._new_failures = 0
+        self._copied_bytes = 0
+        self._busy_s = 0.0
 
     @property
     def bytes_s(self) -> float | None:
@@ -123,7 +125,8 @@ class Work(Component):
         await self._count_failed()
         if progress.verifying:
             await self._all_studies(self._verify, unverified=True)
-            progress.verifying, progress.verification_ended_us = False, self._context.clock.wall()
+            progress.verifying = False
+            progress.verification_ended_us = self._context.clock.wall()
             await self._save()
             log.info("migration_verified", **await self._store.finding_totals())
         if progress.copying:
@@ -133,7 +136,9 @@ class Work(Component):
             progress.copying = False
             await self._save()
             totals = await self._store.totals()
-            log.info("migration_finished", **{each.value: totals[each].studies for each in State})
+            log.info(
+                "migration_finished", **{state.value: totals[state].studies for state in State}
+            )
 
     async def _all_studies(
         self,
@@ -147,7 +152,8 @@ class Work(Component):
         async def work() -> None:
             await self._has_dated.wait()
             while True:
-                study, may_grow = None, follow or not self._listed.is_set()
+                study = None
+                may_grow = follow or not self._listed.is_set()
                 async with self._choosing:
                     found = await self._store.newest({*self.running}, unverified=unverified)
                     if found is not None and self._is_open():
@@ -178,7 +184,8 @@ class Work(Component):
 
     async def _patiently(self, work: Callable[[], Awaitable[T]]) -> T:
         """Repeat work until it succeeds, and show its error meanwhile."""
-        pause_s, cause = RETRY_S[0], ""
+        pause_s = RETRY_S[0]
+        cause = ""
         while True:
             try:
                 with ungrouped():
@@ -208,7 +215,9 @@ class Work(Component):
         if result.state is State.FAILED and not had_failed:
             self._new_failures += 1
             totals = (await self._store.totals()).values()
-            if self._new_failures >= FUTILE_STUDIES and not any(e.instances for e in totals):
+            if self._new_failures >= FUTILE_STUDIES and not any(
+                total.instances for total in totals
+            ):
                 self._copying.cancel()
         self._copied_bytes += result.new_bytes
         self._busy_s += trio.current_time() - began_s if result.new_bytes else 0
@@ -229,7 +238,8 @@ class Work(Component):
 
     async def _list(self, *, everything: bool) -> None:
         """List all studies, or those since the day before the last listing."""
-        progress, began_s = self._progress, self._context.clock.wall_s()
+        progress = self._progress
+        began_s = self._context.clock.wall_s()
         since = datetime.fromtimestamp(min(progress.listed_s, began_s), UTC).astimezone()
         async with self._source.session() as session:
 
@@ -267,7 +277,8 @@ class Work(Component):
             else:
                 await lister.run_since((since - timedelta(days=1)).date())
         now_s = self._context.clock.wall_s()
-        progress.largest, progress.listed_s = lister.largest, began_s
+        progress.largest = lister.largest
+        progress.listed_s = began_s
         if completeness is not None:
             progress.limit = lister.largest if lister.is_limited else 0
             progress.completeness = completeness

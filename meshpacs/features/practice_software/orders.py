@@ -52,9 +52,9 @@ async def related_orders(
 ) -> list[PlacedOrder]:
     """A sender's examinations with these order numbers, including cancelled ones."""
     return [
-        each
-        for each in await node.practice_store.orders_with(numbers)
-        if (each.source, each.numbers.of_appointment) == (source, numbers.of_appointment)
+        order
+        for order in await node.practice_store.orders_with(numbers)
+        if (order.source, order.numbers.of_appointment) == (source, numbers.of_appointment)
     ]
 
 
@@ -64,20 +64,22 @@ async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]
     Raises:
         LocalFault: its order is of another patient, or a later message has changed one.
     """
-    numbers, patient, received_s = mention.numbers, mention.patient, mention.received_s
+    numbers = mention.numbers
+    patient = mention.patient
+    received_s = mention.received_s
     related = await related_orders(node, mention.source, numbers)
-    if patient and not all([await _is_for(node, each, patient) for each in related]):
+    if patient and not all([await _is_for(node, order, patient) for order in related]):
         fault = LocalFault(
             "The order with this number is for another patient.",
             "Check the patient and the number.",
         )
         raise InvalidValue("patient_id", fault)
     found = examinations.meant(numbers, related, mention.intent)
-    for each in found:
-        if each.sent_s and mention.sent_s and each.sent_s != mention.sent_s:
-            is_outdated = each.sent_s > mention.sent_s
+    for order in found:
+        if order.sent_s and mention.sent_s and order.sent_s != mention.sent_s:
+            is_outdated = order.sent_s > mention.sent_s
         else:
-            is_outdated = received_s is not None and each.received_s > received_s
+            is_outdated = received_s is not None and order.received_s > received_s
         if is_outdated:
             raise LocalFault("A later message has changed this order.", "Dismiss this one.")
     return found
@@ -97,15 +99,16 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
         InvalidValue: a value is missing, invalid, or that of another patient.
         LocalFault: the worklist is full, or as `known_orders`.
     """
-    store, entry, mention, study_uid = node.practice_store, order.entry, order.mention, ""
-    numbers, name, details = (
-        mention.numbers,
-        name_for(mention.source, mention.numbers),
-        order.details,
-    )
+    store = node.practice_store
+    entry = order.entry
+    mention = order.mention
+    study_uid = ""
+    numbers = mention.numbers
+    name = name_for(mention.source, mention.numbers)
+    details = order.details
     if mention.received_s is not None:
         entry = await changed_since(node, mention.source, entry, mention.received_s)
-    while name in {each.name for each in await store.orders_with(numbers)}:
+    while name in {other.name for other in await store.orders_with(numbers)}:
         name = name_for(name)  # a changed examination keeps the name of its first values
     if len(known := await known_orders(node, mention)) > 1:
         raise LocalFault(
@@ -113,13 +116,15 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
             "Cancel the order, and place a new one.",
         )
     for old in known:
-        name, study_uid = old.name, old.study_uid
+        name = old.name
+        study_uid = old.study_uid
         numbers = updated(old.numbers, numbers)
         entry = replace(entry, accession=entry.accession or old.accession)
         details = old.details | {key: text for key, text in details.items() if text}
     sent_uid = mention.numbers.study_uid
-    if any(each.numbers.study_uid == sent_uid for each in known):
-        sent_uid = study_uid  # it is another one if other images have taken the sender's
+    if any(other.numbers.study_uid == sent_uid for other in known):
+        # The stored order has a UID of its own if other images have taken the sender's.
+        sent_uid = study_uid
     if sent_uid != study_uid:  # the images must not join another patient's study
         for study in await studies_with(node, STUDY_INSTANCE_UID, sent_uid):
             if not node.decisions.is_same(patient_in(study.record), entry.patient):
@@ -149,15 +154,16 @@ async def cancel_order(node: NodeService, mention: Mention) -> None:
     Raises:
         LocalFault: there is no such order, or as `known_orders`.
     """
-    home, store = node.context.home, node.practice_store
+    home = node.context.home
+    store = node.practice_store
     known = await known_orders(node, mention)
     if not known:
         raise LocalFault(NO_SUCH_ORDER)
-    for each in known:
-        if not each.cancelled:
-            file = home.scheduled / f"{each.name}.json"
-            await trio.to_thread.run_sync(remove_entry, home, file, each.accession)
+    for order in known:
+        if not order.cancelled:
+            file = home.scheduled / f"{order.name}.json"
+            await trio.to_thread.run_sync(remove_entry, home, file, order.accession)
         at_s = mention.received_s or store.now_s()  # an earlier message may still come
         await store.save_order(
-            replace(each, cancelled=True, received_s=at_s, sent_s=mention.sent_s)
+            replace(order, cancelled=True, received_s=at_s, sent_s=mention.sent_s)
         )

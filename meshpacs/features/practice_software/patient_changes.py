@@ -68,12 +68,15 @@ class PatientChange(Frozen):
     def resembles(self, patient: StudyPatient) -> bool:
         """Whether a patient has the old Patient ID, and a name or birth date of the message."""
         new = replace(Entry(**self.values).patient, number=self.old.number)
-        return any(compare(patient, e, Ids.ONE_ISSUER).is_id_confirmed for e in (self.old, new))
+        return any(
+            compare(patient, person, Ids.ONE_ISSUER).is_id_confirmed for person in (self.old, new)
+        )
 
 
 async def update_worklist(node: NodeService, change: PatientChange) -> None:
     """Apply a change to everything but the patient's studies."""
-    former, surviving = change.old.patient_id, change.patient(change.old).patient_id
+    former = change.old.patient_id
+    surviving = change.patient(change.old).patient_id
     await keep_objections(node, former, surviving)
     if change.is_merge:  # studies keep the former ID until staff confirm the merge
         await keep_objections(node, surviving, former)
@@ -85,13 +88,16 @@ async def update_entries(node: NodeService, change: PatientChange) -> None:
 
     The orders are changed last, because they are needed to tell which entries are the patient's.
     """
-    home, store = node.context.home, node.practice_store
+    home = node.context.home
+    store = node.practice_store
     orders = await store.orders_of(change.old.number)
-    of_sender = {each.name for each in orders if each.source == change.source}
+    of_sender = {order.name for order in orders if order.source == change.source}
 
     is_update = not change.has_new_id
     later = {
-        e.name for e in orders if is_update and e.name in of_sender and e.sent_s > change.sent_s
+        order.name
+        for order in orders
+        if is_update and order.name in of_sender and order.sent_s > change.sent_s
     }
 
     def is_meant(name: str, patient: StudyPatient) -> bool:
@@ -99,16 +105,16 @@ async def update_entries(node: NodeService, change: PatientChange) -> None:
         return has_id and (name in of_sender or change.resembles(patient))
 
     def update_files() -> None:
-        for each in entry_files(home):
-            if is_meant(each.file.stem, each.patient):
-                entry = (lambda old: old) if each.file.stem in later else change.entry
-                update_entry(home, each.file, entry, change.warnings)
+        for item in entry_files(home):
+            if is_meant(item.file.stem, item.patient):
+                entry = (lambda old: old) if item.file.stem in later else change.entry
+                update_entry(home, item.file, entry, change.warnings)
 
     def changed(patient: StudyPatient) -> StudyPatient:
         is_ordered = any(
-            each.name in of_sender
-            and compare(each.patient, patient, Ids.ONE_ISSUER).is_id_confirmed
-            for each in orders
+            order.name in of_sender
+            and compare(order.patient, patient, Ids.ONE_ISSUER).is_id_confirmed
+            for order in orders
         )
         return change.patient(patient) if is_ordered or is_meant("", patient) else patient
 
@@ -128,7 +134,7 @@ async def keep_objections(node: NodeService, old: PatientId, new: PatientId) -> 
         found = await objections.covering(old)
         if found and not await objections.covering(new):
             issuer = found[0].patient.issuer if new.issuer == old.issuer else ""
-            is_withdrawal = all(each.is_withdrawal for each in found)
+            is_withdrawal = all(objection.is_withdrawal for objection in found)
             await objections.add([replace(new, issuer=issuer)], is_withdrawal=is_withdrawal)
 
 
@@ -136,7 +142,7 @@ async def is_known(node: NodeService, patient_id: str) -> bool:
     """Whether this clinic has an order, an entry or a study with a Patient ID."""
     entries = await trio.to_thread.run_sync(entry_files, node.context.home)
     return bool(
-        any(each.patient.number == patient_id for each in entries)
+        any(entry.patient.number == patient_id for entry in entries)
         or await node.practice_store.orders_of(patient_id)
         or await own_studies_with(node, PATIENT_ID, patient_id)
     )
@@ -148,13 +154,13 @@ async def takes_used_id(node: NodeService, change: PatientChange) -> bool:
 
     async def ordered_for(patient: StudyPatient) -> list[StudyPatient]:
         orders = await node.practice_store.orders_of(patient.number)
-        people = (each.patient for each in orders if each.source == change.source)
-        return [each for each in people if may_be(each.patient_id, patient.patient_id)]
+        people = (order.patient for order in orders if order.source == change.source)
+        return [person for person in people if may_be(person.patient_id, patient.patient_id)]
 
     changed = new, *map(change.patient, await ordered_for(old))  # the message may have no name
     others = await ordered_for(new) if new.number != old.number else ()
-    reasons = (compare(other, each, Ids.LINKED) for other in others for each in changed)
-    return not all(each.is_same_or(*_TOO_LITTLE_DATA) for each in reasons)
+    reasons = (compare(other, person, Ids.LINKED) for other in others for person in changed)
+    return not all(reason.is_same_or(*_TOO_LITTLE_DATA) for reason in reasons)
 
 
 async def with_survivor(node: NodeService, change: PatientChange) -> PatientChange:
@@ -163,14 +169,16 @@ async def with_survivor(node: NodeService, change: PatientChange) -> PatientChan
         return change
     named = Entry(**change.values).patient
     orders = await node.practice_store.orders_of(named.number)
-    known = [each.patient for each in orders if each.source == change.source]
+    known = [order.patient for order in orders if order.source == change.source]
     if not known:
         studies = await own_studies_with(node, PATIENT_ID, named.number)
-        patients = (patient_in(each.record) for each in studies)
+        patients = (patient_in(study.record) for study in studies)
         known = [
-            each for each in patients if each.issuer in (named.issuer, node.patients.own_issuer)
+            patient
+            for patient in patients
+            if patient.issuer in (named.issuer, node.patients.own_issuer)
         ]
-    if not known or not all(node.decisions.is_same(known[-1], each) for each in known):
+    if not known or not all(node.decisions.is_same(known[-1], patient) for patient in known):
         return change
     data = {"patient_name": known[-1].patient_name, "birth_date": known[-1].birth_date}
     return replace(change, values={key: text for key, text in data.items() if text} | change.values)
@@ -184,10 +192,12 @@ def change_in(announcement: Announcement) -> PatientChange:
 
 async def changed_since(node: NodeService, source: Source, entry: Entry, since_s: float) -> Entry:
     """An entry after the changes of its patient that a sender has announced since a time."""
-    for each in await node.practice_store.announcements(entry.patient_id):
-        is_later = each.source == source and each.received_s > since_s
-        if is_later and may_be(entry.patient.patient_id, each.old.patient_id):
-            return await changed_since(node, source, change_in(each).entry(entry), each.received_s)
+    for announcement in await node.practice_store.announcements(entry.patient_id):
+        is_later = announcement.source == source and announcement.received_s > since_s
+        if is_later and may_be(entry.patient.patient_id, announcement.old.patient_id):
+            return await changed_since(
+                node, source, change_in(announcement).entry(entry), announcement.received_s
+            )
     return entry
 
 

@@ -63,14 +63,17 @@ async def propose(node: NodeService, change: PatientChange) -> None:
 
     Call it before `update_worklist`: later images have the data that the entries have now.
     """
-    store, number = node.practice_store, change.old.number
+    store = node.practice_store
+    number = change.old.number
     earlier = await store.announcements_naming(number)
     studies = await own_studies_with(node, PATIENT_ID, number)
     sex = change.values.get("sex", "")
     expected = await _expected_patients(node, change)
     meant = _meant(node, change, [*map(spelling_in, studies)], expected)
-    meant += _meant(node, change, [(each, sex) for each in expected], expected)
-    former = {each[0] for each in meant if changed_values(each, change.spelling(each))}
+    meant += _meant(node, change, [(patient, sex) for patient in expected], expected)
+    former = {
+        spelling[0] for spelling in meant if changed_values(spelling, change.spelling(spelling))
+    }
     if not change.has_new_id:  # most updates change nothing, or repeat the last one
         last = earlier[-1] if earlier else None
         is_repeated = last and last.values == change.values and former <= last.former
@@ -95,17 +98,20 @@ def _meant(
     likely = [
         (p, sex)
         for p, sex in with_id
-        if is_unidentified(p) or any(is_described_by(p, each) for each in expected)
+        if is_unidentified(p) or any(is_described_by(p, patient) for patient in expected)
     ]
     return alike or likely or ([] if expected else with_id)  # any other may be from a CD
 
 
 async def _expected_patients(node: NodeService, change: PatientChange) -> set[StudyPatient]:
     """The patients with a change's former ID whose images or orders may still come."""
-    store, number = node.practice_store, change.old.number
+    store = node.practice_store
+    number = change.old.number
     entries = await trio.to_thread.run_sync(entry_files, node.context.home)
-    found = {each.patient for each in entries if each.patient.number == number}
-    found |= {e.patient for e in await store.orders_of(number) if e.source == change.source}
+    found = {entry.patient for entry in entries if entry.patient.number == number}
+    found |= {
+        order.patient for order in await store.orders_of(number) if order.source == change.source
+    }
     return found | await store.refused_patients(number)
 
 
@@ -117,9 +123,15 @@ async def _announce(
     studies: Iterable[Match],
 ) -> None:
     """Store an announcement. The present corrections of `studies` do not end it."""
-    store, number = node.practice_store, change.old.number
-    uids = {*map(study_uid_of, studies), *(e.study_uid for e in await store.orders_of(number))}
-    corrections = (each.name for uid in uids for each in node.decisions.identities.corrections(uid))
+    store = node.practice_store
+    number = change.old.number
+    uids = {
+        *map(study_uid_of, studies),
+        *(order.study_uid for order in await store.orders_of(number)),
+    }
+    corrections = (
+        correction.name for uid in uids for correction in node.decisions.identities.corrections(uid)
+    )
     await store.announce(
         Announcement(
             name=name_for("announcement", change.old, change.values, received_s),
@@ -133,11 +145,11 @@ async def _announce(
             corrections=frozenset(corrections),
             studies=frozenset(uids),
         ),
-        is_seen=bool(former) or any(e.former for e in await store.announcements_naming(number)),
+        is_seen=bool(former) or any(row.former for row in await store.announcements_naming(number)),
     )
     numbers = [number]
     for later in numbers:
-        numbers += {e.old.number for e in await store.announcements_naming(later)} - {*numbers}
+        numbers += {row.old.number for row in await store.announcements_naming(later)} - {*numbers}
     await refresh(node, numbers)
 
 
@@ -161,18 +173,19 @@ def _change_to(source: Source, to: Proposal | ConfirmedChange, *, is_merge: bool
 
 def _is_about(node: NodeService, announcement: Announcement, patient: StudyPatient) -> bool:
     """Whether an announcement means a patient who has its former Patient ID."""
-    change, former = change_in(announcement), announcement.former
-    issuers = {node.patients.own_issuer, *(each.issuer for each in (change.old, *former))}
+    change = change_in(announcement)
+    former = announcement.former
+    issuers = {node.patients.own_issuer, *(person.issuer for person in (change.old, *former))}
     if patient.issuer and patient.issuer not in issuers:
         return False
-    if any(compare(patient, each, Ids.ONE_ISSUER).is_consistent for each in former):
+    if any(compare(patient, person, Ids.ONE_ISSUER).is_consistent for person in former):
         return True
     if not change.has_new_id:
         return False
     if not former:
         return change.is_merge or change.resembles(patient)
     renamed = replace(announcement.new, number=patient.number)
-    return any(is_described_by(patient, each) for each in (*former, renamed))
+    return any(is_described_by(patient, person) for person in (*former, renamed))
 
 
 def _dismissal(announcement: Announcement, patient: StudyPatient) -> str:
@@ -190,19 +203,19 @@ async def _about_predecessors(node: NodeService, patient: StudyPatient, study_ui
         return set()
     store = node.practice_store
     announced = await store.announcements(patient.number)
-    ends = [at for at, each in enumerate(announced) if change_in(each).has_new_id]
+    ends = [at for at, step in enumerate(announced) if change_in(step).has_new_id]
     if knowing := [at for at in ends if study_uid in announced[at].studies]:
         ends = ends[: ends.index(knowing[0])]
     elif not await _is_in_use_again(node, patient.number):
         ends = ends[:-1]
-    return {each.name for each in announced[: ends[-1] + 1]} if ends else set()
+    return {step.name for step in announced[: ends[-1] + 1]} if ends else set()
 
 
 async def _is_in_use_again(node: NodeService, number: str) -> bool:
     """Whether an order for a Patient ID was sent after the last change of that ID."""
     store = node.practice_store
     orders = await store.orders_of(number)
-    return not all([await store.later_ids(each.source, number, each.sent_s) for each in orders])
+    return not all([await store.later_ids(order.source, number, order.sent_s) for order in orders])
 
 
 async def _steps(
@@ -213,9 +226,10 @@ async def _steps(
     With `of_chart`, those that the chart with its results has followed. No correction ends these.
     """
     corrections = {
-        each.name
-        for each in (() if of_chart else node.decisions.identities.corrections(study_uid))
-        if is_described_by(patient, each.received) or is_described_by(patient, each.corrected)
+        correction.name
+        for correction in (() if of_chart else node.decisions.identities.corrections(study_uid))
+        if is_described_by(patient, correction.received)
+        or is_described_by(patient, correction.corrected)
     }
     of_others = await _about_predecessors(node, patient, study_uid)
     steps: list[Announcement] = []
@@ -223,13 +237,13 @@ async def _steps(
     # Staff dismiss the patient of a search, who has the issuer that the files only imply.
     shown = replace(patient, issuer=patient.issuer or node.patients.own_issuer)
 
-    def is_next(each: Announcement) -> bool:
-        if each.name in of_others or node.access_changes.is_removed(_dismissal(each, shown)):
+    def is_next(step: Announcement) -> bool:
+        if step.name in of_others or node.access_changes.is_removed(_dismissal(step, shown)):
             return False
         if not steps:
-            return corrections <= each.corrections and _is_about(node, each, patient)
-        has_id = may_be(steps[-1].new.patient_id, each.old.patient_id)
-        return (has_id and each.source == steps[-1].source) or _is_about(node, each, present)
+            return corrections <= step.corrections and _is_about(node, step, patient)
+        has_id = may_be(steps[-1].new.patient_id, step.old.patient_id)
+        return (has_id and step.source == steps[-1].source) or _is_about(node, step, present)
 
     while True:
         after = steps[-1].name if steps else ""
@@ -248,26 +262,30 @@ async def awaits_new_id(node: NodeService, patient: StudyPatient, study_uid: str
 
 async def contradicts_merge(node: NodeService, change: PatientChange) -> bool:
     """Whether a merge's former ID was merged into somebody else, and has not been used since."""
-    store, number = node.practice_store, change.old.number
-    changes = [e for e in await store.announcements_naming(number) if change_in(e).has_new_id]
+    store = node.practice_store
+    number = change.old.number
+    changes = [
+        step for step in await store.announcements_naming(number) if change_in(step).has_new_id
+    ]
     if not (change.is_merge and changes and changes[-1].is_merge):
         return False
-    last, survivor = changes[-1], change.patient(change.old).number
+    last = changes[-1]
+    survivor = change.patient(change.old).number
     if not (may_be(last.old.patient_id, change.old.patient_id) and last.studies):
         return False
     if survivor in (number, last.new.number, *await store.later_ids(last.source, number)):
         return False
     studies = await own_studies_with(node, PATIENT_ID, number)
     is_removed = node.access_changes.is_removed
-    is_dismissed = any(is_removed(_dismissal(last, patient_in(each.record))) for each in studies)
+    is_dismissed = any(is_removed(_dismissal(last, patient_in(study.record))) for study in studies)
     has_new_study = not {*map(study_uid_of, studies)} <= last.studies
     return not (is_dismissed or has_new_study or await store.orders_of(number))
 
 
 async def as_announced(node: NodeService, patient: StudyPatient, study_uid: str) -> StudyPatient:
     """A patient as the practice software has them now, even if staff have not confirmed that."""
-    for each in await _steps(node, patient, study_uid, of_chart=True):
-        patient = change_in(each).patient(patient)
+    for step in await _steps(node, patient, study_uid, of_chart=True):
+        patient = change_in(step).patient(patient)
     return patient
 
 
@@ -277,21 +295,24 @@ async def as_announced(node: NodeService, patient: StudyPatient, study_uid: str)
 async def _derive(node: NodeService, number: str) -> dict[str, _Derived]:
     """The proposals for a Patient ID, by name: one for each spelling of the patient."""
     studies = await own_studies_with(node, PATIENT_ID, number)
-    spellings = [(spelling_in(each), study_uid_of(each)) for each in studies]
+    spellings = [(spelling_in(study), study_uid_of(study)) for study in studies]
     found: dict[str, _Derived] = {}
     for old, uid in spellings or _survivors(node, number):
-        steps, new = await _steps(node, old[0], uid), old
-        for each in steps:
-            new = change_in(each).spelling(new)
+        steps = await _steps(node, old[0], uid)
+        new = old
+        for step in steps:
+            new = change_in(step).spelling(new)
         keeps_id = new[0].patient_id == old[0].patient_id
-        is_merge = not keeps_id and any(each.is_merge for each in steps)
+        is_merge = not keeps_id and any(step.is_merge for step in steps)
         if not changed_values(old, new) or (keeps_id and not uid):
             continue
-        kind, last = "link" if is_merge or not uid else "correction", steps[-1]
+        kind = "link" if is_merge or not uid else "correction"
+        last = steps[-1]
         name = name_for(*old, keeps_id)
         proposal = Proposal(name, last.source, kind, last.received_s, *old, *new)
         first, first_steps = found.setdefault(name, _Derived(proposal, steps))
-        if uid and replace(first, study_uids=()) == proposal:  # or it gets its own after this one
+        # A study that needs another change gets its own proposal once this one is settled.
+        if uid and replace(first, study_uids=()) == proposal:
             uids = tuple(sorted((*first.study_uids, uid)))
             found[name] = _Derived(replace(first, study_uids=uids), first_steps)
     return found
@@ -299,10 +320,18 @@ async def _derive(node: NodeService, number: str) -> dict[str, _Derived]:
 
 def _survivors(node: NodeService, number: str) -> list[tuple[Spelling, str]]:
     """The patients with an ID that no study has, since a merge of 0.5.0 has only linked it."""
-    corrected = {each.linked_us for each in node.decisions.identities.changes() if each.study_uid}
-    merges = (e for e in node.patients.links.merges_into(number) if e.at_us not in corrected)
-    patients = (each.patients[1] for each in merges if each.patients)
-    return [((e, ""), "") for e in patients if node.decisions.known_as(e)[0].number == number]
+    corrected = {
+        change.linked_us for change in node.decisions.identities.changes() if change.study_uid
+    }
+    merges = (
+        merge for merge in node.patients.links.merges_into(number) if merge.at_us not in corrected
+    )
+    patients = (merge.patients[1] for merge in merges if merge.patients)
+    return [
+        ((patient, ""), "")
+        for patient in patients
+        if node.decisions.known_as(patient)[0].number == number
+    ]
 
 
 async def refresh(node: NodeService, numbers: Iterable[str]) -> None:
@@ -311,27 +340,30 @@ async def refresh(node: NodeService, numbers: Iterable[str]) -> None:
         async with node.practice_store.proposing:
             derived = (await _derive(node, number)).values()
             await node.practice_store.keep_announcements(
-                [e for each in derived for e in each.steps]
+                [step for item in derived for step in item.steps]
             )
-            await node.practice_store.set_proposals(number, [each.proposal for each in derived])
+            await node.practice_store.set_proposals(number, [item.proposal for item in derived])
 
 
 async def _waiting(node: NodeService, name: str) -> Proposal:
-    for each in await node.practice_store.proposals():
-        if each.name == name and (found := (await _derive(node, each.old.number)).get(name)):
+    for proposal in await node.practice_store.proposals():
+        if proposal.name == name and (
+            found := (await _derive(node, proposal.old.number)).get(name)
+        ):
             return found.proposal
     raise not_waiting()
 
 
 async def dismiss(node: NodeService, proposal: Proposal) -> None:
     """End a proposal for good. Raises `LocalFault` at the limit of notes."""
-    old, uids = proposal.old, set()
+    old = proposal.old
+    uids = set()
     while found := (await _derive(node, old.number)).get(proposal.name):  # messages may repeat
         if found.proposal.new != proposal.new:
             break
         uids |= {*found.proposal.study_uids}
-        for each in found.steps:
-            await node.access_changes.remove(_dismissal(each, old))
+        for step in found.steps:
+            await node.access_changes.remove(_dismissal(step, old))
     await refresh(node, [old.number])
     if proposal.new.number != old.number:  # the entries have the new ID, and the studies never will
         await node.decisions.detach(uids, proposal.new.number)
@@ -344,7 +376,10 @@ async def confirm(node: NodeService, name: str) -> Proposal:
         LocalFault: it is not waiting, or the correction is refused.
     """
     proposal = await _waiting(node, name)
-    store, old, new, uids = node.practice_store, proposal.old, proposal.new, proposal.study_uids
+    store = node.practice_store
+    old = proposal.old
+    new = proposal.new
+    uids = proposal.study_uids
     values = changed_values((old, proposal.old_sex), (new, proposal.new_sex))
     here = await studies_with(node, PATIENT_ID, old.number)
     with_id = {study_uid_of(m) for m in here if patient_in(m.record).issuer == old.issuer}
@@ -356,16 +391,17 @@ async def confirm(node: NodeService, name: str) -> Proposal:
     for uid in targets:
         await correct(uid, str(old.patient_id), values, confirmed=True)
     await refresh(node, {old.number, new.number})
-    reports = (each for each in await store.refused() if each.is_report)
-    for each in await messages_about(store, reports, {old.number, new.number}):
+    reports = (message for message in await store.refused() if message.is_report)
+    for message in await messages_about(store, reports, {old.number, new.number}):
         with suppress(LocalFault):  # it goes on waiting
-            await store.retry(each.name)
+            await store.retry(message.name)
     return proposal
 
 
 async def _note_same_person(node: NodeService, proposal: Proposal, uids: Collection[str]) -> None:
     """Sign that a correction keeps the person. Without this, it would withdraw their results."""
-    notes, source = node.decisions.identities, proposal.source
+    notes = node.decisions.identities
+    source = proposal.source
     linked_us = await _link(node, proposal)
     if not linked_us and is_described_by(proposal.old, proposal.new):
         return
@@ -393,12 +429,16 @@ async def _link(node: NodeService, proposal: Proposal) -> Micros:
 
     Any other former ID stays unlinked, since it may rightly be another patient's.
     """
-    links, old, new = node.patients.links, proposal.old, proposal.new
+    links = node.patients.links
+    old = proposal.old
+    new = proposal.new
     was_merged = any(link.is_merge for link, _ in links.links_of(old))
     if old.patient_id == new.patient_id or not (proposal.kind == "link" or was_merged):
         return 0
     await node.patients.keep_decision(old, new, acting_user().name, same=True, is_merge=True)
-    return max(e.at_us for e in links.merges_into(new.number) if e.first.number == old.number)
+    return max(
+        merge.at_us for merge in links.merges_into(new.number) if merge.first.number == old.number
+    )
 
 
 def _applied(confirmed_us: Micros) -> bytes:
@@ -429,14 +469,15 @@ class ProposalWatcher(Component):
     async def adopt_stored(self) -> None:
         """Keep the proposals of releases up to 0.5.0, which stored no announcements."""
         announced = await self._store.announced_ids()
-        for each in await self._store.proposals():
-            if each.old.number not in announced:
-                await adopt(self._node, each)
+        for proposal in await self._store.proposals():
+            if proposal.old.number not in announced:
+                await adopt(self._node, proposal)
 
     async def _refresh_all(self) -> None:
-        context, numbers = self._node.context, await self._store.announced_ids()
+        context = self._node.context
+        numbers = await self._store.announced_ids()
         studies = await context.executor.read(context.archive.patient_studies, numbers)
-        await refresh(self._node, {each.patient.number for each in studies if not each.former})
+        await refresh(self._node, {study.patient.number for study in studies if not study.former})
 
     async def _note_removals(self) -> None:
         """After a restore, members send this clinic's dismissals back."""
@@ -445,48 +486,56 @@ class ProposalWatcher(Component):
     async def _follow_studies(self, changed: Changed) -> None:
         if self._may_be_dismissed:
             self._may_be_dismissed = False
-            await refresh(self._node, {each.old.number for each in await self._store.proposals()})
+            await refresh(
+                self._node, {proposal.old.number for proposal in await self._store.proposals()}
+            )
         if changed and (announced := await self._store.announced_ids()):
             context = self._node.context
             studies = await context.executor.read(context.archive.study_patients, [*changed])
-            numbers = {patient_in(r).number for each in studies.values() for r in each.records}
+            numbers = {patient_in(r).number for study in studies.values() for r in study.records}
             await refresh(self._node, numbers & announced)
 
     async def reconcile(self, resolver: Resolver) -> None:
         """Forget undone changes, apply those that a restore has lost, and check the proposals."""
-        notes, store = self._node.decisions.identities, self._store
+        notes = self._node.decisions.identities
+        store = self._store
         oldest_us = (store.now_s() - KEPT_S) * SECOND
-        for each in notes.changes(ended=True):
-            if each.at_us > oldest_us and each.at_us not in self._forgotten:
+        for change in notes.changes(ended=True):
+            if change.at_us > oldest_us and change.at_us not in self._forgotten:
                 await store.forget_change(
-                    Source(*each.source), each.old.number, each.at_us / SECOND
+                    Source(*change.source), change.old.number, change.at_us / SECOND
                 )
-                await refresh(self._node, [each.old.number])
-                self._forgotten.add(each.at_us)
-        for each in notes.changes():
-            if each.at_us > oldest_us and each.at_us not in self._restored:
-                if not await store.was_handled(_applied(each.at_us)):
-                    await self._apply_again(each, resolver)
-                self._restored.add(each.at_us)
-        numbers = {each.old.number for each in await store.proposals()}
+                await refresh(self._node, [change.old.number])
+                self._forgotten.add(change.at_us)
+        for change in notes.changes():
+            if change.at_us > oldest_us and change.at_us not in self._restored:
+                if not await store.was_handled(_applied(change.at_us)):
+                    await self._apply_again(change, resolver)
+                self._restored.add(change.at_us)
+        numbers = {proposal.old.number for proposal in await store.proposals()}
         now = await self._node.context.executor.read(self._states, numbers) if numbers else {}
-        unchanged = {each for each in now if now[each] == self._derived_from.get(each)}
+        unchanged = {number for number in now if now[number] == self._derived_from.get(number)}
         await refresh(self._node, numbers - unchanged)
         self._derived_from = now
 
     def _states(self, numbers: Collection[str]) -> dict[str, set[tuple[str, bool, int]]]:
         """For each Patient ID, a value that changes with any decision about its studies."""
         found: dict[str, set[tuple[str, bool, int]]] = {}
-        for each in self._node.context.archive.patient_studies(numbers):
-            count = self._node.decisions.identities.count_decisions(each.study_uid)
-            found.setdefault(each.patient.number, set()).add((each.study_uid, each.former, count))
+        for study in self._node.context.archive.patient_studies(numbers):
+            count = self._node.decisions.identities.count_decisions(study.study_uid)
+            found.setdefault(study.patient.number, set()).add(
+                (study.study_uid, study.former, count)
+            )
         return found
 
     async def _apply_again(self, confirmed: ConfirmedChange, resolver: Resolver) -> None:
         """Give restored orders and entries their patient's new data, unless that was erased."""
-        source, at_s = Source(*confirmed.source), confirmed.at_us / SECOND
+        source = Source(*confirmed.source)
+        at_s = confirmed.at_us / SECOND
         old, new = confirmed.old, confirmed.new
-        found = await resolver.resolve([(old, Subject("", each, at_s)) for each in (old, new)])
+        found = await resolver.resolve(
+            [(old, Subject("", patient, at_s)) for patient in (old, new)]
+        )
         if Outcome.ERASED not in found.values():
             change = _change_to(source, confirmed, is_merge=confirmed.link is not None)
             if not await _steps(self._node, old, ""):  # or the backup is newer than the message

@@ -57,7 +57,8 @@ class PracticeSoftware(Component):
     ) -> None:
         """Read GDT files and send results until cancelled. Results link to the web `page`."""
         context = self._node.context
-        hl7, gdt = partial(send_message, context), partial(send_file, context.config)
+        hl7 = partial(send_message, context)
+        gdt = partial(send_file, context.config)
         senders = self.results.connect({Channel.HL7: hl7, Channel.GDT: gdt}, page)
         await context.workers.run(self.gdt.worker, *senders, task_status=task_status)
 

@@ -21,7 +21,8 @@ from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION, STUDY_DATE
 from meshpacs.query.query import Query
 
-SEX, REQUESTS = tag_of("PatientSex"), tag_of("RequestAttributesSequence")
+SEX = tag_of("PatientSex")
+REQUESTS = tag_of("RequestAttributesSequence")
 DESCRIBING = "AccessionNumber", "ModalitiesInStudy", "StudyDate", "StudyTime", "StudyDescription"
 
 
@@ -32,12 +33,13 @@ async def studies_with(node: NodeService, tag: int, value: str) -> list[Match]:
     tags = PERSON_TAGS | {STUDY_INSTANCE_UID, SEX, tag, *map(tag_of, DESCRIBING)}
     query = Query(Level.STUDY, ((tag, (value.replace("*", "?"),)),), returns=tuple(sorted(tags)))
     found = await node.patients.search(query, local_only=True)
-    return [each for each in found.matches if stripped_text(each.record, tag) == value]
+    return [match for match in found.matches if stripped_text(match.record, tag) == value]
 
 
 async def own_studies_with(node: NodeService, tag: int, value: str) -> list[Match]:
     """Like `studies_with`, but without copies: another clinic's identifiers mean something else."""
-    found, owns = await studies_with(node, tag, value), node.ownership.owns
+    found = await studies_with(node, tag, value)
+    owns = node.ownership.owns
     return await node.context.executor.read(lambda: [m for m in found if owns(study_uid_of(m))])
 
 
@@ -65,9 +67,9 @@ async def grouped_orders(node: NodeService, patient_id: str) -> set[tuple[str, s
         if other.accession and step.orders[1:]
     }
     return performed | {
-        (study_uid_of(each), stripped_text(item, ACCESSION))
-        for each in found
-        for item in each.record.get(REQUESTS, ())
+        (study_uid_of(match), stripped_text(item, ACCESSION))
+        for match in found
+        for item in match.record.get(REQUESTS, ())
         if not isinstance(item, str) and stripped_text(item, ACCESSION)
     }
 
@@ -84,18 +86,20 @@ async def is_imported_before(
 
     A modality's clock may be wrong, so the date of a study that an AE has sent says nothing.
     """
-    is_old = all(predates(stripped_text(study, STUDY_DATE), each) for each in orders)
+    is_old = all(predates(stripped_text(study, STUDY_DATE), order) for order in orders)
     return is_old and not await senders_of(context, stripped_text(study, STUDY_INSTANCE_UID))
 
 
 async def patient_ids_in(store: PracticeStore, message: RefusedMessage) -> set[str]:
     """The Patient IDs in a waiting message, and those by which its sender has replaced them."""
-    numbers = {each.number for each in message.patients}
-    return numbers | {e for each in numbers for e in await store.later_ids(message.source, each)}
+    numbers = {patient.number for patient in message.patients}
+    return numbers | {
+        later_id for number in numbers for later_id in await store.later_ids(message.source, number)
+    }
 
 
 async def messages_about(
     store: PracticeStore, messages: Iterable[RefusedMessage], numbers: set[str]
 ) -> list[RefusedMessage]:
     """The waiting messages whose patient has, or has since got, one of these Patient IDs."""
-    return [each for each in messages if numbers & await patient_ids_in(store, each)]
+    return [message for message in messages if numbers & await patient_ids_in(store, message)]

@@ -47,9 +47,10 @@ class DismissedView(Frozen, kw_only=True):
 
 
 async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:
-    store, listed = node.practice_store, node.context.config.config.hl7_hosts
-    refused = (each.host for each in hl7_senders.all() if each.rejected == "unlisted")
-    hosts = [each for each in refused if not is_listed(each, listed)]
+    store = node.practice_store
+    listed = node.context.config.config.hl7_hosts
+    refused = (sender.host for sender in hl7_senders.all() if sender.rejected == "unlisted")
+    hosts = [host for host in refused if not is_listed(host, listed)]
     return WaitingView(
         await store.refused(),
         await store.proposals(),
@@ -63,8 +64,10 @@ async def studies_to_choose(node: NodeService, message: RefusedMessage) -> list[
     """The studies with the Patient ID of a refused report, the newest first."""
     is_one = message.is_report and len(message.patients) == 1
     numbers = await patient_ids_in(node.practice_store, message) if is_one else ()
-    found = [e for number in numbers for e in await own_studies_with(node, PATIENT_ID, number)]
-    return sorted(found, key=lambda each: moment_of(each.record), reverse=True)
+    found = [
+        study for number in numbers for study in await own_studies_with(node, PATIENT_ID, number)
+    ]
+    return sorted(found, key=lambda match: moment_of(match.record), reverse=True)
 
 
 async def studies_named(node: NodeService, message: RefusedMessage) -> list[Match]:
@@ -82,7 +85,9 @@ async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") ->
     """
     if study_uid and len(names) > 1:
         raise LocalFault("A study can be chosen for one report only.", "Name one message.")
-    found = [each.name for each in await node.practice_store.refused() if each.name in names]
+    found = [
+        message.name for message in await node.practice_store.refused() if message.name in names
+    ]
     if {*found} != {*names}:
         raise not_waiting()
     reasons = []
@@ -96,20 +101,20 @@ async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") ->
 
 async def dismiss(node: NodeService, names: Sequence[str]) -> DismissedView:
     """Delete refused messages or proposals. Raises if one is not waiting."""
-    patients = {each.name: each.patients for each in await node.practice_store.refused()}
-    proposed = {each.name: each for each in await node.practice_store.proposals()}
-    patients |= {name: (each.old,) for name, each in proposed.items()}
+    patients = {message.name: message.patients for message in await node.practice_store.refused()}
+    proposed = {proposal.name: proposal for proposal in await node.practice_store.proposals()}
+    patients |= {name: (proposal.old,) for name, proposal in proposed.items()}
     if not patients.keys() >= {*names}:
         raise not_waiting()
     for name in proposed.keys() & names:
         await proposals.dismiss(node, proposed[name])
     await node.practice_store.remove({*names} - proposed.keys())
     for name in {*names}:
-        patient = next((each.patient_id for each in patients[name]), None)
+        patient = next((patient.patient_id for patient in patients[name]), None)
         detail = "dismissed a message of practice software"
         node.audit.note(Event.CHANGED, patient=patient, detail=detail)
     changes = (proposed[name] for name in proposed.keys() & names)
-    new_ids = {each.new.number for each in changes if each.new.number != each.old.number}
+    new_ids = {change.new.number for change in changes if change.new.number != change.old.number}
     entries, examined = await entries_to_check(node.context, new_ids)
     return DismissedView(
         dismissed=len({*names}), entries_to_check=entries, entries_examined=examined
@@ -119,7 +124,7 @@ async def dismiss(node: NodeService, names: Sequence[str]) -> DismissedView:
 async def problems(node: NodeService) -> list[Problem]:
     if not (refused := await node.practice_store.refused()):
         return []
-    received_us = (int(each.received_s * SECOND) for each in refused)
+    received_us = (int(message.received_s * SECOND) for message in refused)
     problem = Problem(
         staff_work_level(received_us, node.context.clock.wall()),
         "Messages of the practice software were refused: {n}.",

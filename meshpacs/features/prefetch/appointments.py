@@ -115,11 +115,13 @@ async def select_priors(
         return regions_in(" ".join((*texts, *body_parts[study_uid_of(study)])))
 
     for plan, timeline, found in zip(plans, timelines, candidates, strict=True):
-        priors = (Prior(uid, moment_of(each.record), regions(each)) for uid, each in found.items())
+        priors = (
+            Prior(uid, moment_of(match.record), regions(match)) for uid, match in found.items()
+        )
         chosen = choose_priors(regions(plan.appointment.study), priors, count)
         awaited = {*plan.silent, *(n for uid in plan.lacking for n in plan.priors[uid].holders)}
         plan.silent = tuple(n for n in timeline.missing if n in awaited or not plan.is_searched)
-        plan.priors = {each.study_uid: found[each.study_uid] for each in chosen}
+        plan.priors = {prior.study_uid: found[prior.study_uid] for prior in chosen}
         plan.is_searched = True
 
 

@@ -38,8 +38,11 @@ from meshpacs.query.typed_search import ACCESSION, TypedSearch, read_search, typ
 
 DAY_S = 86_400
 
-WAIT_S, SHOWN_S = 30 * DAY_S, 7 * DAY_S
-"""Seconds for which a search is kept: at least, and beyond the end of its gap."""
+WAIT_S = 30 * DAY_S
+"""The minimum seconds for which a search is kept."""
+
+SHOWN_S = 7 * DAY_S
+"""Seconds for which a search is kept beyond the end of its gap."""
 
 
 class KeptSearch(Frozen):
@@ -75,17 +78,20 @@ class KeptPlan(Plan):
 
 def subject_of(search: KeptSearch) -> Subject | None:
     """The one patient or study that a search is for; None if it may be for several."""
-    queries, words = search.read().queries, typed_words(search.text)
+    queries = search.read().queries
+    words = typed_words(search.text)
     first = queries[0]
 
     def value(tag: int) -> str:
         values = exact_values(first, tag)
         return values[0] if len(values) == 1 else ""
 
-    number, name, born = value(PATIENT_ID), "", ""
+    number = value(PATIENT_ID)
+    name = ""
+    born = ""
     if named := named_in(first):
         name, born = named[0]
-    elif len(words) == 1 and any(words[0] in exact_values(e, PATIENT_ID) for e in queries):
+    elif len(words) == 1 and any(words[0] in exact_values(query, PATIENT_ID) for query in queries):
         number = words[0]
     if not (name or number or value(STUDY_INSTANCE_UID) or value(ACCESSION)):
         return None
@@ -107,18 +113,18 @@ class KeptSearches(Component):
 
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.kept_searches, tuple[KeptSearch, ...])
-        self._plans = {each.id: KeptPlan(search=each) for each in self._file.now}
+        self._plans = {search.id: KeptPlan(search=search) for search in self._file.now}
         self._saving = trio.Lock()
         self.on_new: Callable[[], None] = lambda: None
 
     def plans(self) -> list[KeptPlan]:
         """The plans of the searches that have not ended."""
         is_open = KeptState.WAITING, KeptState.RESTRICTED
-        return [each for each in self._plans.values() if each.search.state in is_open]
+        return [plan for plan in self._plans.values() if plan.search.state in is_open]
 
     def studies(self) -> set[str]:
         """The studies that the cache must keep, until their searches expire."""
-        return {uid for each in self._plans.values() for uid in each.search.wanted}
+        return {uid for plan in self._plans.values() for uid in plan.search.wanted}
 
     # ------------------------------------------------------------ for users
 
@@ -128,7 +134,8 @@ class KeptSearches(Component):
         Raises:
             LocalFault: it is not for one patient or study, that is restricted, or there are many.
         """
-        user, now_s = acting_user().name, self._context.clock.wall_s()
+        user = acting_user().name
+        now_s = self._context.clock.wall_s()
         search = KeptSearch(secrets.token_hex(4), user, text.strip(), tuple(keys), now_s)
         if subject_of(search) is None:
             raise LocalFault(
@@ -148,9 +155,9 @@ class KeptSearches(Component):
         until_s = max(now_s + WAIT_S, min(plan.gap_s, now_s + 4 * WAIT_S) + SHOWN_S)
         plan.search = replace(plan.search, until_s=until_s)
         self._plans = {
-            key: each
-            for key, each in self._plans.items()
-            if (each.search.user, each.search.text, each.search.keys)
+            key: plan
+            for key, plan in self._plans.items()
+            if (plan.search.user, plan.search.text, plan.search.keys)
             != (user, search.text, search.keys)
         } | {search.id: plan}
         await self._save()
@@ -167,7 +174,9 @@ class KeptSearches(Component):
 
     def views(self, user: str | None = None) -> list[KeptSearchView]:
         """The kept searches of a user, or of all; the newest first."""
-        plans = (e for e in reversed(self._plans.values()) if user in (None, e.search.user))
+        plans = (
+            plan for plan in reversed(self._plans.values()) if user in (None, plan.search.user)
+        )
         return [*map(self._view, plans)]
 
     def _view(self, plan: KeptPlan) -> KeptSearchView:
@@ -192,29 +201,44 @@ class KeptSearches(Component):
 
     async def search(self, plan: KeptPlan) -> None:
         """Repeat a search, and set its `priors` and `silent`. Raises as `Finder.find` does."""
-        search, node = plan.search, self._context.node
-        here, subject = (await self._find(search, local_only=True)).matches, subject_of(search)
-        known = [*(patient_in(each.record) for each in here), *plan.patients]
+        search = plan.search
+        node = self._context.node
+        here = (await self._find(search, local_only=True)).matches
+        subject = subject_of(search)
+        known = [*(patient_in(match.record) for match in here), *plan.patients]
         is_secret = await self._is_secret([*known, subject.patient] if subject else known)
         result = None if is_secret else await self._find(search, local_only=False)
-        matches = sorted(result.matches if result else (), key=lambda each: moment_of(each.record))
+        matches = sorted(
+            result.matches if result else (), key=lambda match: moment_of(match.record)
+        )
         if matches:
-            plan.patients = tuple(patient_in(each.record) for each in matches)
+            plan.patients = tuple(patient_in(match.record) for match in matches)
             is_secret = await self._is_secret(plan.patients)
         uids = [*map(study_uid_of, matches)]
-        plan.priors, plan.silent, plan.is_searched, state = {}, (), True, KeptState.WAITING
+        plan.priors = {}
+        plan.silent = ()
+        plan.is_searched = True
+        state = KeptState.WAITING
         if result is None or is_secret or any(map(self._is_restricted, uids)):
             state = KeptState.RESTRICTED
         elif not (subject and subject.patient.patient_name) and _are_several(matches):
             state = KeptState.SEVERAL
         else:
             asked = result.report.asked if result.report else ()
-            heard = {each.node.hex() for each in asked if not (each.is_missing or each.is_covered)}
+            heard = {
+                member.node.hex()
+                for member in asked
+                if not (member.is_missing or member.is_covered)
+            }
             search = replace(search, answered=tuple(sorted(heard.union(search.answered))))
-            missing = [e for e in asked if e.is_missing or e.node.hex() not in search.answered]
+            missing = [
+                member
+                for member in asked
+                if member.is_missing or member.node.hex() not in search.answered
+            ]
             plan.priors = dict([*zip(uids, matches, strict=True)][::-1][:MAX_KEPT_STUDIES])
             plan.gap_s = max(map(self._back_s, missing), default=0)
-            plan.silent = tuple(each.node for each in missing)
+            plan.silent = tuple(member.node for member in missing)
         priors = plan.priors.items()
         plan.lacking = {uid for uid, m in priors if node not in m.holders or node in m.partial}
         plan.search = replace(
@@ -231,7 +255,11 @@ class KeptSearches(Component):
         return max(gap_s, member.away_until_s if member else 0)
 
     async def _is_secret(self, patients: Sequence[StudyPatient]) -> bool:
-        return bool(await self._secret_patients([e.patient_id for e in patients if e.number]))
+        return bool(
+            await self._secret_patients(
+                [patient.patient_id for patient in patients if patient.number]
+            )
+        )
 
     async def _find(self, search: KeptSearch, *, local_only: bool) -> QueryResult:
         return await find_text(
@@ -252,7 +280,9 @@ class KeptSearches(Component):
                     plan.search, state=KeptState.DONE, wanted=tuple(wanted), until_s=now_s + SHOWN_S
                 )
                 plan.lacking = set()
-        self._plans = {key: e for key, e in self._plans.items() if now_s < e.search.until_s}
+        self._plans = {
+            key: plan for key, plan in self._plans.items() if now_s < plan.search.until_s
+        }
         await self._save()
 
     async def reconcile(self, resolver: Resolver) -> None:
@@ -261,13 +291,13 @@ class KeptSearches(Component):
         for key, plan in self._plans.items():
             if subject := subject_of(plan.search):
                 found = (subject._replace(study_uid=uid) for uid in plan.search.found)
-                rows += [(key, each) for each in (subject, *found)]
+                rows += [(key, item) for item in (subject, *found)]
         ended = {*await resolver.resolve(rows)}
         for key, plan in [*self._plans.items()]:
             if await self._is_outdated(plan.search, resolver):
                 ended.add(key)
         if ended:
-            self._plans = {key: each for key, each in self._plans.items() if key not in ended}
+            self._plans = {key: plan for key, plan in self._plans.items() if key not in ended}
             await self._save()
 
     async def _is_outdated(self, search: KeptSearch, resolver: Resolver) -> bool:
@@ -285,11 +315,11 @@ class KeptSearches(Component):
 
     async def _save(self) -> None:
         async with self._saving:
-            if (now := tuple(each.search for each in self._plans.values())) != self._file.now:
+            if (now := tuple(plan.search for plan in self._plans.values())) != self._file.now:
                 await trio.to_thread.run_sync(self._file.write, now)
 
 
 def _are_several(matches: Sequence[Match]) -> bool:
     """Whether studies may be of different people, as one Patient ID at two clinics may be."""
-    patients = {patient_in(each.record) for each in matches}
+    patients = {patient_in(match.record) for match in matches}
     return not all(compare(*pair, Ids.LINKED).is_consistent for pair in combinations(patients, 2))

@@ -151,7 +151,8 @@ class Prefetcher(Component):
         if plan is None:
             return None
         lacking = plan.lacking - self._stored.deleted
-        no_space, failed = lacking & self._too_large.keys(), lacking & self._failed
+        no_space = lacking & self._too_large.keys()
+        failed = lacking & self._failed
         return PriorsView(
             studies=tuple(plan.priors),
             here=len(plan.priors) - len(plan.lacking),
@@ -174,7 +175,8 @@ class Prefetcher(Component):
     async def _take_arrivals(self) -> None:
         """Keep the new studies that are today's. A migration sends older ones."""
         uids = {self._arrivals.popleft() for _ in range(len(self._arrivals))}
-        arrived, now_s = self._stored.arrived, self._context.clock.wall_s()
+        arrived = self._stored.arrived
+        now_s = self._context.clock.wall_s()
         today = {_local(now_s)[:8], _local(now_s - NIGHT_S)[:8]}
         for study in await own_studies(self._patients, uids - arrived.keys()):
             if moment_of(study.record)[:8] in today and len(arrived) < MAX_PREFETCH_ARRIVALS:
@@ -183,7 +185,8 @@ class Prefetcher(Component):
 
     async def _look(self) -> float:
         """Bring plans and fetches up to date. Returns the pause, short if more searches are due."""
-        count, is_on = self._context.config.config.prefetch_priors, self.is_on
+        count = self._context.config.config.prefetch_priors
+        is_on = self.is_on
         if (is_on or self.kept_searches.plans()) and not await self._decisions.settled():
             return SOON_S
         appointments = await self._appointments(self._read_worklist) if is_on else []
@@ -191,7 +194,8 @@ class Prefetcher(Component):
         are_current = count == self._count and with_matching == self._with_matching
         await self._plan(appointments, self._plans if are_current else {})
         self._with_matching = with_matching
-        self._count, due = count, [*filter(self._is_due, self._all_plans())]
+        self._count = count
+        due = [*filter(self._is_due, self._all_plans())]
         due.sort(key=lambda plan: plan.is_searched)
         try:
             if due:
@@ -219,27 +223,33 @@ class Prefetcher(Component):
         """The appointments from today to `prefetch.days` ahead, and today's new studies."""
         with logged("prefetch_without_worklist"):  # the entries that were read last stay
             self._scheduled = await scheduled()
-        now_s, days = self._context.clock.wall_s(), self._context.config.config.prefetch_days
-        today, last = _local(now_s)[:8], _local(now_s + days * DAY_S)[:8]
+        now_s = self._context.clock.wall_s()
+        days = self._context.config.config.prefetch_days
+        today = _local(now_s)[:8]
+        last = _local(now_s + days * DAY_S)[:8]
         dated = (replace(a, start=a.start or f"{today}240000") for a in self._scheduled or ())
-        found = [each for each in dated if today <= each.start[:8] <= last]
+        found = [appointment for appointment in dated if today <= appointment.start[:8] <= last]
         arrived = self._stored.arrived
         for uid in [uid for uid, at_s in arrived.items() if abs(now_s - at_s) > DAY_S]:
             del arrived[uid]
         begun = await own_studies(self._patients, arrived)
-        return found + [Appointment(each, _local(arrived[study_uid_of(each)])) for each in begun]
+        return found + [Appointment(study, _local(arrived[study_uid_of(study)])) for study in begun]
 
     async def _plan(
         self, appointments: Sequence[Appointment], known: dict[tuple[str, str], AppointmentPlan]
     ) -> None:
         """Make a plan for each new or changed appointment. Restricted patients get none."""
         plans: dict[tuple[str, str], AppointmentPlan] = {}
-        for each in sorted(appointments, key=lambda each: each.start):
-            if each.key not in plans and each.key[1]:
-                person, plan = self._patients.scheduled_person(each.study), known.get(each.key)
-                is_same = plan is not None and (plan.appointment, plan.person) == (each, person)
-                plans[each.key] = (
-                    plan if plan is not None and is_same else AppointmentPlan(each, person)
+        for appointment in sorted(appointments, key=lambda appointment: appointment.start):
+            if appointment.key not in plans and appointment.key[1]:
+                person = self._patients.scheduled_person(appointment.study)
+                plan = known.get(appointment.key)
+                is_same = plan is not None and (plan.appointment, plan.person) == (
+                    appointment,
+                    person,
+                )
+                plans[appointment.key] = (
+                    plan if plan is not None and is_same else AppointmentPlan(appointment, person)
                 )
         # Consent is given for the issuer of an entry, so not asked again for the ID without it.
         people = (self._patients.person(plan.appointment.study) for plan in plans.values())
@@ -248,14 +258,15 @@ class Prefetcher(Component):
         self._plans = {k: p for k, p in plans.items() if restricted.isdisjoint(p.person.numbers)}
 
     async def _search(self, plans: Sequence[Plan]) -> None:
-        node, link = self._context.node, self._context.connections.control
+        node = self._context.node
+        link = self._context.connections.control
         unlinked = {n: self._record_of(n) for n in self._context.other_archives() if not link(n)}
         borrowed = await trio.to_thread.run_sync(self._recipients.studies, No.RESTRICTED_ELSEWHERE)
 
         def is_excluded(uid: str) -> bool:
             return uid in self._stored.arrived or uid in borrowed or self._is_restricted(uid)
 
-        if scheduled := [each for each in plans if isinstance(each, AppointmentPlan)]:
+        if scheduled := [plan for plan in plans if isinstance(plan, AppointmentPlan)]:
             await select_priors(self._patients, scheduled, self._count, is_excluded)
         for plan in plans:
             if isinstance(plan, KeptPlan):
@@ -267,7 +278,8 @@ class Prefetcher(Component):
         for plan in plans:
             plan.lacking |= parts & plan.priors.keys()
             if isinstance(plan, KeptPlan):  # it may wait for weeks, and any holder can end that
-                plan.unlinked, is_urgent = unlinked if plan.silent else {}, False
+                plan.unlinked = unlinked if plan.silent else {}
+                is_urgent = False
             else:
                 plan.unlinked = {n: unlinked[n] for n in plan.silent if n in unlinked}
                 is_urgent = bool(plan.silent)
@@ -280,17 +292,19 @@ class Prefetcher(Component):
 
         No search reveals that while the holder is off.
         """
-        archive, manifests = self._context.archive, self._fetcher.manifests
+        archive = self._context.archive
+        manifests = self._fetcher.manifests
         return {
             uid
             for uid in study_uids.intersection(archive.partial_studies())
-            if {entry.sop_uid for each in manifests.kept(uid) for entry in each.entries}
+            if {entry.sop_uid for manifest in manifests.kept(uid) for entry in manifest.entries}
             - {entry.sop_uid for entry in archive.study_entries(uid)}
         }
 
     async def _keep(self, *, is_complete: bool) -> None:
         """Keep the selected priors. Release the others once it is known that nobody needs them."""
-        stored, plans = self._stored, self._all_plans()
+        stored = self._stored
+        plans = self._all_plans()
         selected = {uid for plan in plans for uid in plan.priors}
         is_complete = is_complete and all(plan.is_searched for plan in plans)
         stored.kept = selected if is_complete else stored.kept | selected
@@ -307,7 +321,8 @@ class Prefetcher(Component):
         await self._save()
 
     async def _discard_stages(self, study_uid: str) -> None:
-        archive, executor = self._context.archive, self._context.executor
+        archive = self._context.archive
+        executor = self._context.executor
         for stage in {*Selection(study_uid).stages} & {*await executor.read(archive.selections)}:
             with self._fetcher.block_fetches(study_uid):
                 await trio.to_thread.run_sync(archive.discard, stage)
@@ -341,7 +356,7 @@ class Prefetcher(Component):
     # ------------------------------------------------------------ fetches
 
     def _holders(self, prior: Match) -> list[NodeId]:
-        return [each for each in prior.holders if each != self._context.node]
+        return [holder for holder in prior.holders if holder != self._context.node]
 
     def _dispatch(self) -> None:
         """Run the most urgent fetches. Others stop; what they have received stays staged.
@@ -389,7 +404,9 @@ class Prefetcher(Component):
 
     async def _fetch(self, uid: str, prior: Match) -> None:
         """Fetch a prior, and audit that if any of it was requested."""
-        holders, has_begun, is_complete = self._holders(prior), False, False
+        holders = self._holders(prior)
+        has_begun = False
+        is_complete = False
 
         async def reserve(size: int) -> None:
             nonlocal has_begun
@@ -403,7 +420,8 @@ class Prefetcher(Component):
         act_for(ActingUser(PREFETCH))  # holders of any version audit this name
         try:
             done = await self._fetcher.copy(uid, holders, self._links.dial, reserve)
-            holders, is_complete = [*done.from_members] or holders, not done.partial
+            holders = [*done.from_members] or holders
+            is_complete = not done.partial
         finally:
             for holder in holders if has_begun else ():
                 self._audit.note(
@@ -418,7 +436,8 @@ class Prefetcher(Component):
 
         Other studies are evicted from the cache to make space for it, but prefetched ones are not.
         """
-        archive, config = self._context.archive, self._context.config.config
+        archive = self._context.archive
+        config = self._context.config.config
         free = await self._context.executor.read(archive.free_bytes)
         taken = sum(size for uid, size in self._stored.sizes.items() if uid != study_uid)
         on_disk = free - archive.keep_free_bytes - LOW_DISK_BYTES

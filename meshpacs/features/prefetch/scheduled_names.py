@@ -55,7 +55,7 @@ class ScheduledNames(Component):
                 found = await self._finder.find_quickly(
                     Query(Level.STUDY, (NO_STUDY,), named=named)
                 )
-                statuses = {each.status for each in found.report.asked} if found.report else ()
+                statuses = {member.status for member in found.report.asked} if found.report else ()
                 if len(named) == len(patients) and statuses == {Status.ANSWERED}:
                     pause_s = DAY_S
             self._due_s |= dict.fromkeys(patients, now_s + pause_s)
@@ -63,7 +63,8 @@ class ScheduledNames(Component):
     async def _read_patients(self, read_worklist: Scheduled) -> None:
         """Note the patients who are expected from today to `prefetch.days` ahead."""
         context = self._finder.context
-        now_s, days = context.clock.wall_s(), context.config.config.prefetch_days
+        now_s = context.clock.wall_s()
+        days = context.config.config.prefetch_days
         today, last = (
             time.strftime("%Y%m%d", time.localtime(now_s + n * DAY_S)) for n in (0, days)
         )

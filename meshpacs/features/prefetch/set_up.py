@@ -18,7 +18,9 @@ def set_up(node: NodeService, migration: Migration) -> Prefetcher:
 
     def is_closed(uid: str) -> bool:
         """Whether a study is restricted, even if emergency access has opened it."""
-        return is_restricted(uid) or any(e.study_uid == uid for e in node.restrictions.borrowed())
+        return is_restricted(uid) or any(
+            study.study_uid == uid for study in node.restrictions.borrowed()
+        )
 
     kept = KeptSearches(node.context, node.finder, node.recipients.secret_patients, is_closed)
     prefetcher = Prefetcher(

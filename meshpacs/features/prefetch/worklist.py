@@ -27,7 +27,7 @@ def prefetched_priors(
     prefetcher: Prefetcher, examination: Examination, *other_uids: str
 ) -> PriorsView | None:
     """The priors of an examination. Its images may also be under the Study UIDs `other_uids`."""
-    performed = (each.orders[0].study_uid for each in examination.progress.steps)
+    performed = (step.orders[0].study_uid for step in examination.progress.steps)
     scheduled = examination.step.scheduled
     uids = (scheduled.order.study_uid, *performed, *other_uids)
     return prefetcher.priors_of(uids, scheduled.patient.number)
@@ -61,24 +61,24 @@ async def day_json(
     except Unavailable as fault:  # the day's list is still of use
         not_searched = str(fault)
     rows = [
-        await _row(*each, node, prefetcher) for each in zip_longest(found.examinations, timelines)
+        await _row(*pair, node, prefetcher) for pair in zip_longest(found.examinations, timelines)
     ]
     return {"examinations": rows, "unusable": found.unusable, "not_searched": not_searched}
 
 
 async def _row(
-    each: Examination, timeline: Timeline | None, node: NodeService, prefetcher: Prefetcher
+    examination: Examination, timeline: Timeline | None, node: NodeService, prefetcher: Prefetcher
 ) -> object:
-    own, attached, certain = each.studies(node, timeline) if timeline else ([], [], [])
+    own, attached, certain = examination.studies(node, timeline) if timeline else ([], [], [])
     shown = {*map(study_uid_of, certain)}
-    return asdict(entry_of(each.step)) | {
-        "study_uid": each.step.scheduled.order.study_uid,
-        "state": each.progress.state,
-        "warnings": warnings_of(each.step),
-        "has_entry": each.has_entry,
-        "performed": [await node.performed_steps.view(step) for step in each.progress.steps],
+    return asdict(entry_of(examination.step)) | {
+        "study_uid": examination.step.scheduled.order.study_uid,
+        "state": examination.progress.state,
+        "warnings": warnings_of(examination.step),
+        "has_entry": examination.has_entry,
+        "performed": [await node.performed_steps.view(step) for step in examination.progress.steps],
         "attachments": [*map(study_uid_of, attached)],
-        "priors": prefetched_priors(prefetcher, each, own[0] if own else ""),
+        "priors": prefetched_priors(prefetcher, examination, own[0] if own else ""),
         "timeline": timeline
         and {
             "studies": [

@@ -26,11 +26,11 @@ from meshpacs.node.core.context import NodeContext
 RETRY_S = 30.0
 """Seconds until a failed fetch is repeated."""
 
-ALERT_S, FAILED_ALERT_S = 60.0, 900.0
-"""The minimum seconds between two alerts, and the pause after a failed alert.
+ALERT_S = 60.0
+"""The minimum seconds between two alerts. Each alert names all news."""
 
-Each alert names all news.
-"""
+FAILED_ALERT_S = 900.0
+"""Seconds to pause after a failed alert."""
 
 
 class Arrivals(Component):
@@ -54,28 +54,33 @@ class Arrivals(Component):
 
     def _current(self) -> list[StoredQuestion]:
         now_s = self._context.clock.wall_s()
-        return [each for each in self._store if each.is_open and not each.is_expired(now_s)]
+        return [
+            question
+            for question in self._store
+            if question.is_open and not question.is_expired(now_s)
+        ]
 
     def kept(self) -> set[str]:
         """The studies that the cache must keep."""
-        return {uid for each in self._current() for uid in each.study_uids}
+        return {uid for question in self._current() for uid in question.study_uids}
 
     async def lacks_confined(self, sender: NodeId) -> bool:
         """Whether a question from this clinic opens a study that has no copies, and is not here."""
-        context, confined = self._context, list[str]()
-        for each in self._store:
-            is_readable = each.gives_grant and not each.is_expired(context.clock.wall_s())
-            if each.peer == sender and not each.is_sent and is_readable:
-                if any(uid in each.unfetched for uid in each.confined):
+        context = self._context
+        confined = list[str]()
+        for question in self._store:
+            is_readable = question.gives_grant and not question.is_expired(context.clock.wall_s())
+            if question.peer == sender and not question.is_sent and is_readable:
+                if any(uid in question.unfetched for uid in question.confined):
                     return True
-                confined += each.confined
+                confined += question.confined
         if not confined:
             return False
         return bool(await context.executor.read(context.archive.absent_studies, confined))
 
     async def _fetch_due(self) -> None:
         await trio.lowlevel.checkpoint()
-        wanted = [(each, uid) for each in self._current() for uid in each.unfetched]
+        wanted = [(question, uid) for question in self._current() for uid in question.unfetched]
         self.failed = {uid: self.failed[uid] for _, uid in wanted if uid in self.failed}
         for stored, uid in wanted:
             lane = stored.peer, stored.question.is_urgent
@@ -89,7 +94,7 @@ class Arrivals(Component):
 
     async def _fetch(self, stored: StoredQuestion, uid: str) -> None:
         def fetched(old: StoredQuestion) -> StoredQuestion:
-            return replace(old, unfetched=tuple(each for each in old.unfetched if each != uid))
+            return replace(old, unfetched=tuple(other for other in old.unfetched if other != uid))
 
         act_for(ActingUser("question"))  # for the holder's audit log
         try:
@@ -128,16 +133,16 @@ class Arrivals(Component):
                 raise Unavailable("Not all of its instances are available.")
 
     async def _alert(self) -> None:
-        if not (news := [each for each in self._store if not each.is_alerted]):
+        if not (news := [question for question in self._store if not question.is_alerted]):
             return
         try:
             with suppress(LocalFault):  # no mail or webhook is configured
                 await self._notify(dict.fromkeys(map(self._alert_about, news)))
         except Unavailable:  # `health` reports it
             await trio.sleep(FAILED_ALERT_S)
-            news = [each for each in news if not self._store.by_id[each.id].is_new]
-        for each in news:
-            await self._store.change(each.id, partial(replace, is_alerted=True))
+            news = [question for question in news if not self._store.by_id[question.id].is_new]
+        for question in news:
+            await self._store.change(question.id, partial(replace, is_alerted=True))
         await trio.sleep(ALERT_S)
 
     def _alert_about(self, stored: StoredQuestion) -> Problem:

@@ -43,8 +43,11 @@ ID_BYTES = 16
 LOOK_S = 2.0
 """Seconds until a new link to a member is noticed."""
 
-RETRY_S, REPEAT_S = 30.0, 3600.0
-"""Seconds until an unacknowledged message is repeated, and until an acknowledged one is."""
+RETRY_S = 30.0
+"""Seconds until an unacknowledged message is repeated."""
+
+REPEAT_S = 3600.0
+"""Seconds until an acknowledged message is repeated."""
 
 CONTACT_S = 60.0
 """Seconds for one contact. The next one continues where it has ended."""
@@ -86,10 +89,11 @@ class QuestionExchange(Component):
     async def start(self) -> None:
         """Read the questions. Call it before members are served."""
         await self._store.load()
-        for each in self._store:
-            self.contact(each.peer)
-            if each.confined and not each.is_sent:  # the table of decisions may have been lost
-                await self._confined.set(each.peer, each.confined, each.confined)
+        for question in self._store:
+            self.contact(question.peer)
+            if question.confined and not question.is_sent:
+                # Set again, since the table of decisions may have been lost.
+                await self._confined.set(question.peer, question.confined, question.confined)
 
     def is_blocked(self, peer: NodeId) -> bool:
         return peer in self._context.own_reader_lists()[1]
@@ -120,34 +124,49 @@ class QuestionExchange(Component):
         if not self._contacts or not await self._decisions.settled():
             return
         for peer in sorted(self._contacts.keys() & context.other_archives()):
-            contact, link = self._contacts[peer], context.connections.control(peer)
+            contact = self._contacts[peer]
+            link = context.connections.control(peer)
             if link is not None and link is not contact.link:
-                contact.link, contact.due_s, contact.repeat_s = link, -inf, -inf
+                contact.link = link
+                contact.due_s = -inf
+                contact.repeat_s = -inf
             if contact.due_s <= trio.current_time() and not contact.is_running:
-                contact.due_s, contact.is_running = trio.current_time() + RETRY_S, True
+                contact.due_s = trio.current_time() + RETRY_S
+                contact.is_running = True
                 self.worker.start_soon(self._contact, peer, contact)
 
     async def _contact(self, peer: NodeId, contact: _Contact) -> None:
-        ended, contact.ended = contact.ended, trio.Event()
-        questions = [each for each in self._store if each.peer == peer]
+        ended = contact.ended
+        contact.ended = trio.Event()
+        questions = [question for question in self._store if question.peer == peer]
         if contact.repeat_s <= trio.current_time():
-            contact.repeat_s, now_s = trio.current_time() + REPEAT_S, self._context.clock.wall_s()
-            contact.unrepeated = {each.id for each in questions if not each.is_expired(now_s)}
-        due = [each for each in questions if not each.is_told or each.id in contact.unrepeated]
-        due.sort(key=lambda each: (each.is_told, not each.question.is_urgent, each.stored_s))
+            contact.repeat_s = trio.current_time() + REPEAT_S
+            now_s = self._context.clock.wall_s()
+            contact.unrepeated = {
+                question.id for question in questions if not question.is_expired(now_s)
+            }
+        due = [
+            question
+            for question in questions
+            if not question.is_told or question.id in contact.unrepeated
+        ]
+        due.sort(
+            key=lambda stored: (stored.is_told, not stored.question.is_urgent, stored.stored_s)
+        )
 
         async def tell_all(link: Link) -> None:
-            for each in due:
-                if each.is_told and contact.due_s == -inf:  # news must not wait for repetitions
+            for question in due:
+                if question.is_told and contact.due_s == -inf:  # news must not wait for repetitions
                     return
-                await self._tell(link, await self.apply_decisions(each.id))
-                contact.unrepeated.discard(each.id)
+                await self._tell(link, await self.apply_decisions(question.id))
+                contact.unrepeated.discard(question.id)
 
         try:
-            connections, asked = self._context.connections, [peer] if due else []
+            connections = self._context.connections
+            asked = [peer] if due else []
             results = await ask_members(connections, asked, tell_all, CONTACT_S, "question_waits")
             if results.get(peer) is NoAnswer.UNSUPPORTED:
-                self.refusals |= {each.id: QuestionRefusal.UNSUPPORTED for each in due}
+                self.refusals |= {question.id: QuestionRefusal.UNSUPPORTED for question in due}
         finally:
             contact.is_running = False
             ended.set()
@@ -159,9 +178,9 @@ class QuestionExchange(Component):
         Its answers are left out while one of their reports is still on its way to the owner. So the
         report of an answered question can be read, even if this node is off by then.
         """
-        reports = {uid for each in stored.answers for uid in each.reports}
+        reports = {uid for answer in stored.answers for uid in answer.reports}
         waiting = await self._submissions.store.signed() if reports and not stored.is_sent else ()
-        if any(each.report.uid in reports and not each.report.refusal for each in waiting):
+        if any(row.report.uid in reports and not row.report.refusal for row in waiting):
             return replace(stored, state=QuestionState.OPENED, answers=())
         return stored
 
@@ -190,7 +209,8 @@ class QuestionExchange(Component):
 
     async def _receive(self, peer: NodeId, message: SendQuestion) -> QuestionNoted:
         """Store a question, unless it is known. Raises `PeerFault` if it is malformed."""
-        question, now_s = message.question, self._context.clock.wall_s()
+        question = message.question
+        now_s = self._context.clock.wall_s()
         state = max(message.state, QuestionState.DELIVERED)
         new = StoredQuestion(question, peer, is_sent=False, stored_s=now_s, state=state)
         _check_question(new)
@@ -214,9 +234,13 @@ class QuestionExchange(Component):
     async def _refusal(self, new: StoredQuestion) -> QuestionRefusal:
         if self.is_blocked(new.peer):
             return QuestionRefusal.BLOCKED
-        received = (each for each in self._store if each.peer == new.peer and not each.is_sent)
-        recent = [each for each in received if new.stored_s - each.stored_s < GRANT_S]
-        is_full = sum(each.is_open for each in recent) >= limits.MAX_OPEN_QUESTIONS
+        received = (
+            question
+            for question in self._store
+            if question.peer == new.peer and not question.is_sent
+        )
+        recent = [question for question in received if new.stored_s - question.stored_s < GRANT_S]
+        is_full = sum(question.is_open for question in recent) >= limits.MAX_OPEN_QUESTIONS
         if (is_full and new.is_open) or len(recent) >= limits.MAX_QUESTIONS_A_MONTH:
             return QuestionRefusal.TOO_MANY
         # Not removed for good: this node may not have heard yet that the decision has ended.
@@ -263,8 +287,8 @@ def _replaced(old: StoredQuestion, new: StoredQuestion, present: StoredQuestion)
 def _acknowledged(told: StoredQuestion, present: StoredQuestion) -> StoredQuestion:
     """Mark a question as acknowledged, unless it was changed here while `told` was on its way."""
 
-    def news(each: StoredQuestion) -> object:
-        return (each.is_ended, each.confined) if each.is_sent else _update_of(each)
+    def news(question: StoredQuestion) -> object:
+        return (question.is_ended, question.confined) if question.is_sent else _update_of(question)
 
     return replace(present, is_told=True) if news(present) == news(told) else present
 
@@ -295,6 +319,6 @@ def _check_question(new: StoredQuestion) -> None:
 
 
 def _check_answers(answers: tuple[QuestionAnswer, ...]) -> None:
-    fit = all(_fits(each.text, each.user, each.at_s, each.reports) for each in answers)
+    fit = all(_fits(answer.text, answer.user, answer.at_s, answer.reports) for answer in answers)
     if not fit or len(answers) > limits.MAX_QUESTION_ANSWERS:
         raise PeerFault("Its answers to a question are malformed.")

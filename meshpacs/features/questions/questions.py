@@ -68,12 +68,14 @@ class Questions(Component):
         """Apply the decisions to these questions, and return those that remain."""
 
         def outdated() -> list[bytes]:
-            return [each.id for each in some if self.rules.applied(each) is not each]
+            return [
+                question.id for question in some if self.rules.applied(question) is not question
+            ]
 
         for question_id in await self._context.executor.read(outdated) if some else ():
             await self._exchange.apply_decisions(question_id)
-        present = (self._store.by_id[each.id] for each in some)
-        return [each for each in present if each.state is not QuestionState.REMOVED]
+        present = (self._store.by_id[question.id] for question in some)
+        return [question for question in present if question.state is not QuestionState.REMOVED]
 
     # ------------------------------------------------------------ asking
 
@@ -81,10 +83,11 @@ class Questions(Component):
         """The other clinics, each with the reason if it cannot receive a question."""
         context = self._context
         nodes = sorted(context.other_archives(), key=context.name_of)
-        return [views.ClinicView(each, context.name_of(each), self._unable(each)) for each in nodes]
+        return [views.ClinicView(node, context.name_of(node), self._unable(node)) for node in nodes]
 
     def _unable(self, node: NodeId) -> str:
-        member, clinic = self._context.roster.members().get(node), self._context.name_of(node)
+        member = self._context.roster.members().get(node)
+        clinic = self._context.name_of(node)
         if member is None or member.retired:
             return phrase("{clinic} is leaving the mesh, or has left it.", clinic=clinic)
         if not member.answers:
@@ -110,7 +113,9 @@ class Questions(Component):
 
         `doctor` is the name by which the user signs reports.
         """
-        context, peer, uids = self._context, self._find_member(to), tuple(dict.fromkeys(studies))
+        context = self._context
+        peer = self._find_member(to)
+        uids = tuple(dict.fromkeys(studies))
         if unable := self._unable(peer):
             raise LocalFault(unable, "Choose another clinic.")
         if not (content := _checked(text)):
@@ -125,14 +130,15 @@ class Questions(Component):
                 "`meshpacs health` says for which.",
             )
         person, *others = [await self._patients.person_of(uid) for uid in uids]
-        if not all(person.has(each.study) for each in others):
+        if not all(person.has(other.study) for other in others):
             raise LocalFault(
                 "These are studies of several patients.",
                 "Ask about each separately, or first confirm that they are the same patient.",
             )
         unique = context.node, peer, uids, content, urgent, key or secrets.token_hex()
         question_id = hashlib.sha256(repr(unique).encode()).digest()[:ID_BYTES]
-        now_s, user = context.clock.wall_s(), _user(doctor)
+        now_s = context.clock.wall_s()
+        user = _user(doctor)
 
         def make() -> StoredQuestion:
             asked = tuple(self.rules.check_grant(peer, uid) for uid in uids)
@@ -178,23 +184,24 @@ class Questions(Component):
 
     async def reports(self, question: str) -> list[ReportView]:
         """The reports that answer a question, and those with which this clinic can answer it."""
-        stored, found = await self._find(question), list[ReportView]()
-        named = {uid for each in stored.answers for uid in each.reports}
+        stored = await self._find(question)
+        found = list[ReportView]()
+        named = {uid for answer in stored.answers for uid in answer.reports}
         for uid in stored.study_uids if named or not stored.is_sent else ():
             with suppress(Unavailable):  # the study is not here yet, or its grant has ended
                 found += await self._reports.of_study(uid)
         own = ReportSource.SIGNED, self._context.config.config.name
         return [
-            each
-            for each in found
-            if each.uid in named or (not stored.is_sent and (each.source, each.clinic) == own)
+            report
+            for report in found
+            if report.uid in named or (not stored.is_sent and (report.source, report.clinic) == own)
         ]
 
     async def answer(
         self, question: str, text: str = "", *, report: bool = False, doctor: str = ""
     ) -> views.QuestionView:
         """Answer with a text, with the reports that this clinic has signed, or with both."""
-        uids = tuple(each.uid for each in await self.reports(question)) if report else ()
+        uids = tuple(view.uid for view in await self.reports(question)) if report else ()
         if report and not uids:
             raise LocalFault(
                 "This clinic has signed no report on these studies.", "Write and sign one first."
@@ -245,28 +252,37 @@ class Questions(Component):
     async def page(self, offset: int = 0) -> views.QuestionList:
         """A page of questions: those that need attention, urgent ones first, then the newest."""
 
-        def rank(each: StoredQuestion) -> tuple[bool, bool, int]:
-            is_due = _needs_attention(each)
-            return not is_due, not (is_due and each.question.is_urgent), -each.stored_s
+        def rank(stored: StoredQuestion) -> tuple[bool, bool, int]:
+            is_due = _needs_attention(stored)
+            return not is_due, not (is_due and stored.question.is_urgent), -stored.stored_s
 
-        kept = sorted((e for e in self._store if e.state is not QuestionState.REMOVED), key=rank)
+        kept = sorted(
+            (question for question in self._store if question.state is not QuestionState.REMOVED),
+            key=rank,
+        )
         some = kept[max(offset, 0) :][:PAGE]
-        shown = [await self._view(each) for each in await self._reviewed(some)]
+        shown = [await self._view(question) for question in await self._reviewed(some)]
         return views.QuestionList(tuple(shown), len(kept) - len(some) + len(shown))
 
     def _about(self, study_uid: str) -> list[StoredQuestion]:
-        return [each for each in self._store if each.is_open and study_uid in each.study_uids]
+        return [
+            question
+            for question in self._store
+            if question.is_open and study_uid in question.study_uids
+        ]
 
     def study_uids(self) -> set[str]:
         """The studies that open questions are about."""
-        return {uid for each in self._store if each.is_open for uid in each.study_uids}
+        return {uid for question in self._store if question.is_open for uid in question.study_uids}
 
     def has_about(self, study_uid: str) -> bool:
         return bool(self._about(study_uid))
 
     async def about(self, study_uid: str) -> list[views.QuestionView]:
         """The open questions about a study, without opening them."""
-        return [await self._view(each) for each in await self._reviewed(self._about(study_uid))]
+        return [
+            await self._view(question) for question in await self._reviewed(self._about(study_uid))
+        ]
 
     async def view(self, question: str) -> views.QuestionView:
         """A question, without opening it."""
@@ -274,7 +290,7 @@ class Questions(Component):
 
     async def _find(self, typed: str) -> StoredQuestion:
         start = typed.strip().lower()
-        found = [each for each in self._store if each.id.hex().startswith(start)]
+        found = [question for question in self._store if question.id.hex().startswith(start)]
         if len(start) < SHORTEST_ID or len(found := await self._reviewed(found)) != 1:
             raise LocalFault(
                 "There is no such question.",
@@ -283,10 +299,11 @@ class Questions(Component):
         return found[0]
 
     async def _view(self, stored: StoredQuestion) -> views.QuestionView:
-        question, uids = stored.question, stored.study_uids
+        question = stored.question
+        uids = stored.study_uids
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, uids),), tuple(sorted(SHOWN)))
         here = [*map(_study_view, (await self._patients.search(query, local_only=True)).matches)]
-        absent = (uid for uid in uids if all(each.study_uid != uid for each in here))
+        absent = (uid for uid in uids if all(study.study_uid != uid for study in here))
         is_current = stored.is_open and not stored.is_expired(self._context.clock.wall_s())
         return views.QuestionView(
             id=stored.id.hex(),
@@ -307,7 +324,8 @@ class Questions(Component):
         )
 
     def _problem(self, stored: StoredQuestion) -> str:
-        clinic, failed = self._context.name_of(stored.peer), self._arrivals.failed
+        clinic = self._context.name_of(stored.peer)
+        failed = self._arrivals.failed
         if (stored.is_open or not stored.is_told) and (unable := self._unable(stored.peer)):
             return unable
         if (refusal := self._exchange.refusals.get(stored.id)) and not stored.is_ended:

@@ -30,7 +30,8 @@ class QuestionRules(Component):
 
     def check_study(self, study_uid: str) -> AskedStudy:
         """A study as a question names it. Raises `LocalFault` if it may go to no clinic."""
-        context, studies = self._context, self._recipients.studies
+        context = self._context
+        studies = self._recipients.studies
         if study_uid in studies(No.RESTRICTED, No.RESTRICTED_ELSEWHERE):
             raise LocalFault("The patient is restricted.", "A question cannot open these studies.")
         if study_uid in studies(No.UNRELEASED):
@@ -46,7 +47,7 @@ class QuestionRules(Component):
             raise LocalFault(
                 "The study {uid} is not in this clinic's archive.", "Open or fetch it first."
             ).format(uid=study_uid)
-        origin = max(parts, key=lambda each: (self._ownership.is_ours(each), len(parts[each])))
+        origin = max(parts, key=lambda node: (self._ownership.is_ours(node), len(parts[node])))
         erasure = self._notes.erased(study_uid, origin)
         return AskedStudy(study_uid, origin, erasure.version if erasure else 0)
 
@@ -69,7 +70,7 @@ class QuestionRules(Component):
     def patient_id(self, study_uid: str) -> str:
         """The Patient IDs in a study, as one text; empty if the study is not here."""
         patients = self._context.archive.indexed_patients([study_uid])
-        return "".join(sorted({f"{each.patient_id}\n" for each in patients}))
+        return "".join(sorted({f"{patient.patient_id}\n" for patient in patients}))
 
     def patients(self, study_uid: str) -> tuple[StudyPatient, ...]:
         """The patients of a study; none if it is not here."""
@@ -78,11 +79,12 @@ class QuestionRules(Component):
 
     def _following_patients(self, sent: StoredQuestion) -> StoredQuestion:
         """Withdraw a question if a study is now another person's. Otherwise, note its patients."""
-        uids, is_same = sent.study_uids, self._decisions.is_same
+        uids = sent.study_uids
+        is_same = self._decisions.is_same
         before = dict(zip(uids, sent.patients, strict=False))  # 0.5.0 has stored none
         now = {uid: self.patients(uid) or before.get(uid, ()) for uid in uids}
         agreed = dict(zip(uids, sent.consent_of, strict=False))
-        for uid in (each for each in before if before[each] and before[each] != now[each]):
+        for uid in (uid for uid in before if before[uid] and before[uid] != now[uid]):
             pairs = [*product(before[uid], now[uid])]
             if all(is_another_person(*pair) and not is_same(*pair) for pair in pairs):
                 return sent.withdrawn()
@@ -94,9 +96,9 @@ class QuestionRules(Component):
 
     def is_erased(self, question: Question, *, or_restricted: bool) -> bool:
         """Whether an owner has erased one of the question's studies since the question was sent."""
-        for each in question.studies:
-            erasure = self._notes.erased(each.study_uid, each.origin, restricted=or_restricted)
-            if erasure and erasure.withdraws(each.erased_version + 1):
+        for study in question.studies:
+            erasure = self._notes.erased(study.study_uid, study.origin, restricted=or_restricted)
+            if erasure and erasure.withdraws(study.erased_version + 1):
                 return True
         return False
 
@@ -114,7 +116,8 @@ class QuestionRules(Component):
             return stored
         if not stored.is_withdrawn:
             stored = self._following_patients(stored)
-        restricted, uids = self._recipients.studies(No.RESTRICTED), stored.study_uids
+        restricted = self._recipients.studies(No.RESTRICTED)
+        uids = stored.study_uids
         confined = self.without_consent(uids)
         agreed = dict(zip(uids, stored.consent_of, strict=False))
         # Opt-in was chosen afterwards, or the study has turned out to be another patient's.

@@ -56,7 +56,7 @@ class StoredQuestion(Frozen):
 
     @property
     def study_uids(self) -> tuple[str, ...]:
-        return tuple(each.study_uid for each in self.question.studies)
+        return tuple(study.study_uid for study in self.question.studies)
 
     @property
     def is_open(self) -> bool:
@@ -148,7 +148,8 @@ class QuestionStore(Component):
             return new
 
     async def _write(self, new: StoredQuestion) -> None:
-        old, document = self.by_id.get(new.id), msgspec.msgpack.encode(new)
+        old = self.by_id.get(new.id)
+        document = msgspec.msgpack.encode(new)
         await self.file.execute("REPLACE INTO questions VALUES (?, ?)", new.id, document)
         self._show(new)
         self._note(old, new)
@@ -157,7 +158,8 @@ class QuestionStore(Component):
             await self.file.empty_log()
 
     def _show(self, new: StoredQuestion) -> None:
-        node, uids = self._context.node, self.by_id.get(new.id, new).study_uids
+        node = self._context.node
+        uids = self.by_id.get(new.id, new).study_uids
         sender, reader = (node, new.peer) if new.is_sent else (new.peer, node)
         grant = QuestionGrant(sender, new.grant, has_consent=bool(new.consent_of))
         self._grants.set_question(new.id, reader, uids, grant if new.gives_grant else None)
@@ -172,7 +174,11 @@ class QuestionStore(Component):
             acting = ActingUser(user or clinic) if is_remote else None
             for uid in (old or new).study_uids:
                 self._audit.note(
-                    Event.CONSULTED, uid, clinic=clinic * is_remote, user=acting, detail=detail
+                    Event.CONSULTED,
+                    uid,
+                    clinic=clinic if is_remote else "",
+                    user=acting,
+                    detail=detail,
                 )
 
         if old is None:

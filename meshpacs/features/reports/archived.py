@@ -29,7 +29,8 @@ class ArchivedReports(Component):
 
     async def of_study(self, study_uid: str) -> list[ReportView]:
         """A study's reports, the oldest first. For the node itself: nothing is audited."""
-        archive, read = self._context.archive, self._context.executor.read
+        archive = self._context.archive
+        read = self._context.executor.read
         if not (uids := await read(archive.report_uids, study_uid)):
             return []
         study = await self._gate.open(LocalUser(upkeep=True), study_uid, None)
@@ -39,7 +40,7 @@ class ArchivedReports(Component):
         """The UIDs of a study's `entries` that are not a program's results. For worker threads."""
         entries = self.entries(study_uid)
         results = self._context.archive.program_results(entries.values())
-        return entries.keys() - {each.sop_uid for each in results}
+        return entries.keys() - {entry.sop_uid for entry in results}
 
     def entries(self, study_uid: str) -> dict[str, InstanceEntry]:
         """A study's instances by UID, also those that only a manifest lists. For worker threads."""
@@ -57,14 +58,18 @@ class ArchivedReports(Component):
         Raises:
             LocalFault: this clinic does not own the study, or it cannot have another report.
         """
-        study_uid, read = report.study_uid, self._context.executor.read
+        study_uid = report.study_uid
+        read = self._context.executor.read
         async with self._adding:
             if not await read(self._ownership.owns, study_uid):
                 raise LocalFault("This clinic does not own the study of this report.")
             if report.uid in (entries := await read(self.entries, study_uid)):
                 return report.uid, False
-            earlier, now_us = await self.of_study(study_uid), self._context.clock.wall()
-            if any(e.uid == report.predecessor and e.is_program_result for e in earlier):
+            earlier = await self.of_study(study_uid)
+            now_us = self._context.clock.wall()
+            if any(
+                other.uid == report.predecessor and other.is_program_result for other in earlier
+            ):
                 # The signer's node has an older release, which takes the result for the report.
                 report = following(report, earlier)
             placed = place(report, earlier, lineage, now_us) if lineage else Placement(report)
@@ -75,40 +80,40 @@ class ArchivedReports(Component):
                 and report.status is not ReportStatus.WITHDRAWN
             ):
                 raise LocalFault("The study has {n} reports.").format(n=len(earlier))
-            number = max([len(earlier), *(each.number for each in earlier)]) + 1
-            report, study = (
-                replace(placed.report, number=number),
-                await self._attachments.check(study_uid),
-            )
+            number = max([len(earlier), *(other.number for other in earlier)]) + 1
+            report = replace(placed.report, number=number)
+            study = await self._attachments.check(study_uid)
             pieces = report_file(report, pdf, study, entries, placed.replaces)
             await self._attachments.store(pieces, f"report of {report.clinic}")
         return report.uid, True
 
     async def get(self, study_uid: str, uid: str) -> ReportView:
         """One report that was added."""
-        for each in await self.of_study(study_uid):
-            if each.uid == uid:
-                return each
+        for report in await self.of_study(study_uid):
+            if report.uid == uid:
+                return report
         raise Unavailable("The report is no longer in this archive.")
 
 
 def following(report: ReportView, earlier: Iterable[ReportView]) -> ReportView:
     """A signed text as the addendum of its study's last final report, or else as the report."""
-    final = [each.uid for each in earlier if each.status.is_final and not each.is_withdrawn]
+    final = [other.uid for other in earlier if other.status.is_final and not other.is_withdrawn]
     return replace(report, predecessor=final[-1] if final else "", is_addendum=bool(final))
 
 
 def report_in(study: OpenStudy, uid: str) -> ReportView | None:
     """An instance in this archive as a report, if it has a report's title. For worker threads."""
-    return next((each for each in reports_in(study) if each.uid == uid), None)
+    return next((report for report in reports_in(study) if report.uid == uid), None)
 
 
 def reports_in(study: OpenStudy) -> list[ReportView]:
     """A study's reports in this archive, the oldest first. For worker threads."""
-    return _reports_among(study, [e for e in study.entries() if e.modality in REPORT_MODALITIES])
+    return _reports_among(
+        study, [entry for entry in study.entries() if entry.modality in REPORT_MODALITIES]
+    )
 
 
 def _reports_among(study: OpenStudy, entries: Sequence[InstanceEntry]) -> list[ReportView]:
-    unmarked = {each.sop_uid for each in {*entries} - {*study.program_results(entries)}}
+    unmarked = {entry.sop_uid for entry in {*entries} - {*study.program_results(entries)}}
     metadata = study.instance_metadata(entries)
     return read_reports((document for _, document in metadata.instances()), unmarked)

@@ -50,7 +50,9 @@ DESCRIPTIONS = {
 }
 WITHDRAWN_ADDENDUM = "Withdrawal of an addendum"
 
-CREATOR_TAG, VIEW_TAG, CREATOR = "00290010", "00291001", "meshpacs"
+CREATOR_TAG = "00290010"
+CREATOR = "meshpacs"
+VIEW_TAG = "00291001"
 """The private attribute in a key image's content item that has its `KeyView` as JSON."""
 
 MOST_VIEW_BYTES = 256 * 1024
@@ -103,8 +105,10 @@ def report_file(
     the report's earlier versions. Without any, it adds to its predecessor.
     """
     at = datetime.fromtimestamp(report.signed_us / SECOND, UTC).astimezone()
-    moment, is_final = f"{at:%Y%m%d%H%M%S.%f%z}", report.status.is_final
-    name, content = _person(report.signer), []
+    moment = f"{at:%Y%m%d%H%M%S.%f%z}"
+    is_final = report.status.is_final
+    name = _person(report.signer)
+    content = []
     if name:
         content.append(_item("PNAME", OBSERVER, "HAS OBS CONTEXT", PersonName=name))
     own = attributes(
@@ -139,7 +143,7 @@ def report_file(
     if images := [
         (entries[uid], frame, view) for (uid, frame), view in key_images if uid in entries
     ]:
-        content.append(_section(KEY_IMAGES, [_key_image(*each) for each in images]))
+        content.append(_section(KEY_IMAGES, [_key_image(*image) for image in images]))
         evidence = _references(report.study_uid, {entry for entry, *_ in images}, {})
         own |= attributes(CurrentRequestedProcedureEvidenceSequence=evidence)
     if content:
@@ -200,7 +204,8 @@ def _key_image(entry: InstanceEntry, frame: int, view: KeyView | None) -> Json:
     item = _item("IMAGE", ILLUSTRATION, ReferencedSOPSequence=_sop(entry, frame))
     if view is None:
         return item
-    creator, text = {"vr": "LO", "Value": [CREATOR]}, msgspec.json.encode(view).decode()
+    creator = {"vr": "LO", "Value": [CREATOR]}
+    text = msgspec.json.encode(view).decode()
     return {CREATOR_TAG: creator, VIEW_TAG: {"vr": "UT", "Value": [text]}, **item}
 
 
@@ -239,12 +244,17 @@ def read_reports(metadata: Iterable[bytes], unmarked: Container[str] = ()) -> li
     def with_successors(report: ReportView) -> ReportView:
         later = successors.get(report.uid, ())
         is_replaced = report.status is ReportStatus.OUTDATED or any(
-            _replaces(e, report) for e in later
+            _replaces(other, report) for other in later
         )
-        is_withdrawn = any(each.status is ReportStatus.WITHDRAWN for each in later)
+        is_withdrawn = any(other.status is ReportStatus.WITHDRAWN for other in later)
         return replace(report, is_replaced=is_replaced, is_withdrawn=is_withdrawn)
 
-    return [*map(with_successors, sorted(found, key=lambda e: (e.number, e.signed_us, e.uid)))]
+    return [
+        *map(
+            with_successors,
+            sorted(found, key=lambda report: (report.number, report.signed_us, report.uid)),
+        )
+    ]
 
 
 def _predecessors(document: Json) -> list[Json]:
@@ -258,7 +268,7 @@ def _predecessors(document: Json) -> list[Json]:
 
 def _is_addended(reference: Json) -> bool:
     purposes = items_in(reference, "PurposeOfReferenceCodeSequence")
-    return any(text_in(each, "CodeValue") == ADDENDED[0] for each in purposes)
+    return any(text_in(purpose, "CodeValue") == ADDENDED[0] for purpose in purposes)
 
 
 def _earlier_versions(document: Json, source: ReportSource) -> list[str]:
@@ -267,7 +277,7 @@ def _earlier_versions(document: Json, source: ReportSource) -> list[str]:
     A report that was signed here only ever adds, although those of 0.4.0 do not say so.
     """
     before = () if source is ReportSource.SIGNED else _predecessors(document)
-    return [text_in(each, "ReferencedSOPInstanceUID") for each in before if not _is_addended(each)]
+    return [text_in(item, "ReferencedSOPInstanceUID") for item in before if not _is_addended(item)]
 
 
 def _replaces(new: ReportView, before: ReportView) -> bool:
@@ -296,32 +306,36 @@ def _is_enclosure(new: ReportView, before: ReportView) -> bool:
 def _read(document: Json, unmarked: Container[str]) -> ReportView:
     content = [*_content(document)]
     names = [
-        text_in(each, "VerifyingObserverName")
-        for each in items_in(document, "VerifyingObserverSequence")
-    ] + [text_in(each, "PersonName") for each in content if _name(each) == OBSERVER[0]]
+        text_in(observer, "VerifyingObserverName")
+        for observer in items_in(document, "VerifyingObserverSequence")
+    ] + [text_in(item, "PersonName") for item in content if _name(item) == OBSERVER[0]]
     before = _predecessors(document)
     model = text_in(document, "ManufacturerModelName")
-    source = next((each for each in MODELS if MODELS[each] == model), ReportSource.OTHER)
+    source = next((source for source in MODELS if MODELS[source] == model), ReportSource.OTHER)
     if source is ReportSource.OTHER:
         is_addendum = any(map(_is_addended, before[-1:]))
     else:  # it may lack a predecessor, and those of 0.4.0 lack the purpose
         is_addendum = text_in(document, "SeriesDescription") in (ADDENDUM[2], WITHDRAWN_ADDENDUM)
     created = text_in(document, "InstanceCreationDate") + text_in(document, "InstanceCreationTime")
     images = [
-        (each, sop)
-        for each in content
-        if text_in(each, "ValueType") == "IMAGE"
-        for sop in items_in(each, "ReferencedSOPSequence")
+        (item, sop)
+        for item in content
+        if text_in(item, "ValueType") == "IMAGE"
+        for sop in items_in(item, "ReferencedSOPSequence")
     ]
-    views, comments = tuple(_view_in(e) for e, _ in images), text_in(document, "ImageComments")
-    uid, status = text_in(document, "SOPInstanceUID"), _status(document)
+    views = tuple(_view_in(item) for item, _ in images)
+    comments = text_in(document, "ImageComments")
+    uid = text_in(document, "SOPInstanceUID")
+    status = _status(document)
     if uid not in unmarked and is_flagged(lambda keyword: text_in(document, keyword)):
         status = ReportStatus.PRELIMINARY
     program = f"{text_in(document, 'Manufacturer')} {model}".strip()
     return ReportView(
         uid=uid,
         study_uid=text_in(document, "StudyInstanceUID"),
-        text="\n".join(line for e in content for line in text_in(e, "TextValue").splitlines()),
+        text="\n".join(
+            line for item in content for line in text_in(item, "TextValue").splitlines()
+        ),
         signer=person_name(next(filter(None, names), "")),
         clinic=text_in(document, "InstitutionName"),
         signed_us=_time_us(
@@ -387,7 +401,7 @@ def _content(item: Json) -> Iterator[Json]:
 
 
 def _name(item: Json) -> str:
-    return "".join(text_in(e, "CodeValue") for e in items_in(item, "ConceptNameCodeSequence"))
+    return "".join(text_in(code, "CodeValue") for code in items_in(item, "ConceptNameCodeSequence"))
 
 
 def _number(item: Json, keyword: str) -> int:

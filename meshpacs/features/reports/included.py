@@ -33,20 +33,25 @@ def included_reports(study: OpenStudy, entries: Sequence[InstanceEntry]) -> Incl
 
     All of the study's reports are read, as one that is left out may replace an included one.
     """
-    every, uids = reports_in(study), {each.sop_uid for each in entries}
-    if not (reports := [each for each in every if each.uid in uids]):
+    every = reports_in(study)
+    uids = {entry.sop_uid for entry in entries}
+    if not (reports := [report for report in every if report.uid in uids]):
         return IncludedReports()
-    left_out = [i for i, e in enumerate(every) if e.uid not in uids and not e.is_program_result]
+    left_out = [
+        i
+        for i, report in enumerate(every)
+        if report.uid not in uids and not report.is_program_result
+    ]
     wanted = key_image_uids(reports)
-    metadata = study.instance_metadata([each for each in entries if each.sop_uid in wanted])
-    instances = [(each.series_uid, each.modality) for each in study.entries()]
+    metadata = study.instance_metadata([entry for entry in entries if entry.sop_uid in wanted])
+    instances = [(entry.series_uid, entry.modality) for entry in study.entries()]
     return IncludedReports(
         reports=reports,
         images=by_uid(document for _, document in metadata.instances()),
-        continued=frozenset(each.uid for each in every[: max(left_out, default=0)]),
+        continued=frozenset(report.uid for report in every[: max(left_out, default=0)]),
         with_lost_images=with_lost_images(reports, study.entries()),
         has_no_images=all(modality in NO_IMAGES for _, modality in instances),
-        has_late_images=bool(late_images(instances, (each.coverage for each in reports))),
+        has_late_images=bool(late_images(instances, (report.coverage for report in reports))),
     )
 
 
@@ -54,17 +59,24 @@ def with_lost_images(
     reports: Iterable[ReportView], entries: Iterable[InstanceEntry]
 ) -> frozenset[str]:
     """The UIDs of the reports that cover more than a study's `entries`, if any are known."""
-    instances = [(each.series_uid, each.modality) for each in entries]
-    return frozenset(e.uid for e in reports if instances and has_lost_images(instances, e.coverage))
+    instances = [(entry.series_uid, entry.modality) for entry in entries]
+    return frozenset(
+        report.uid
+        for report in reports
+        if instances and has_lost_images(instances, report.coverage)
+    )
 
 
 def key_image_uids(reports: Iterable[ReportView]) -> frozenset[str]:
     """The images that are shown with reports. Those of a program's results are not."""
     return frozenset(
-        uid for each in reports if not each.is_program_result for uid, _ in each.key_images
+        uid for report in reports if not report.is_program_result for uid, _ in report.key_images
     )
 
 
 def by_uid(metadata: Iterable[bytes]) -> dict[str, Json]:
     """Decode instances in DICOM JSON, and index them by SOP Instance UID."""
-    return {text_in(each, "SOPInstanceUID"): each for each in map(msgspec.json.decode, metadata)}
+    return {
+        text_in(document, "SOPInstanceUID"): document
+        for document in map(msgspec.json.decode, metadata)
+    }

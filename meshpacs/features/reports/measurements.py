@@ -27,8 +27,8 @@ class Measurements(Component):
         select = "SELECT content FROM measurements WHERE study_uid = ? AND user = ? ORDER BY rowid"
         rows = await self._store.execute(select, study_uid, user) if self._store.exists else []
         kept = [json.decode(content, type=Measurement) for (content,) in rows]
-        erased = await self._erased(study_uid, {each.image for each in kept}) if kept else ()
-        return [each for each in kept if each.image not in erased]
+        erased = await self._erased(study_uid, {mark.image for mark in kept}) if kept else ()
+        return [mark for mark in kept if mark.image not in erased]
 
     async def follow_move(self, moved: MovedInstances) -> None:
         """Give all users' measurements of moved images to the study that now has these."""
@@ -59,12 +59,12 @@ class Measurements(Component):
         def work(con: sqlite3.Connection) -> None:
             con.executemany(
                 "DELETE FROM measurements WHERE study_uid = ? AND user = ? AND id = ?",
-                ((study_uid, user, each) for each in removed),
+                ((study_uid, user, mark_id) for mark_id in removed),
             )
             con.executemany(
                 "INSERT INTO measurements VALUES (?1, ?2, ?3, ?4, ?5, ?6)"
                 " ON CONFLICT DO UPDATE SET content = ?6",
-                ((each.id, user, *origin, json.encode(each)) for each in made),
+                ((mark.id, user, *origin, json.encode(mark)) for mark in made),
             )
             con.execute(
                 "DELETE FROM measurements WHERE rowid IN"

@@ -68,7 +68,8 @@ class ReportNeeds(Component):
 
     async def _follow_requests(self) -> None:
         """Let imported studies with an order or a question wait, even after that has expired."""
-        executor, archive = self._context.executor, self._context.archive
+        executor = self._context.executor
+        archive = self._context.archive
         if archive.is_missing or not await executor.read(archive.unread.has_imported):
             return
         self._is_quick = False

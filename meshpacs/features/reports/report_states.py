@@ -46,7 +46,8 @@ class ReportStates(Frozen):
         """Call it before the search, so that its rows follow new orders and questions."""
         await reports.needs.catch_up()
         store = reports.store
-        drafted, signed = await store.studies(signed=False), await store.studies(signed=True)
+        drafted = await store.studies(signed=False)
+        signed = await store.studies(signed=True)
         return cls(node, wanted, drafted, signed)
 
     @property
@@ -62,11 +63,13 @@ class ReportStates(Frozen):
         """
         states: dict[str, ReportState] = {}
         oldest = _first_recent_day()
-        old, patients = [], dict[str, object]()
+        old = []
+        patients = dict[str, object]()
         for match in matches:
-            uid, modalities = study_uid_of(match), {*match.record.get(MODALITIES, ())}
+            uid = study_uid_of(match)
+            modalities = {*match.record.get(MODALITIES, ())}
             if states.get(uid) in (ReportState.UNREAD, ReportState.INCOMPLETE):
-                continue  # the study has two patients, and a report on one is none on the other
+                continue  # the study's other patient still lacks a report
             patient = match.record.get(PATIENT_ID), match.record.get(PATIENT_NAME)
             is_second = patients.setdefault(uid, patient) != patient
             if match.needs_report is False and uid not in self._drafted:
@@ -86,7 +89,8 @@ class ReportStates(Frozen):
                 states[uid] = ReportState.UNREAD
             elif not (modalities and modalities <= NOT_READ):
                 states[uid] = ReportState.UNREAD
-                if "00000001" < moment_of(match.record) < oldest:  # it has a date, an old one
+                # The lower bound leaves out studies without a date.
+                if "00000001" < moment_of(match.record) < oldest:
                     old.append(match)
         for uid in await self._from_elsewhere(old):
             states.pop(uid, None)
@@ -94,8 +98,9 @@ class ReportStates(Frozen):
 
     async def _from_elsewhere(self, matches: Iterable[Match]) -> list[str]:
         """The UIDs of those studies that only other clinics own."""
-        context, owns = self._node.context, self._node.ownership.owns
-        uids = [study_uid_of(each) for each in matches if context.node not in each.owners]
+        context = self._node.context
+        owns = self._node.ownership.owns
+        uids = [study_uid_of(match) for match in matches if context.node not in match.owners]
         if not (uids and context.other_archives()):
             return []
         return await context.executor.read(lambda: [*filterfalse(owns, uids)])
@@ -104,7 +109,8 @@ class ReportStates(Frozen):
         """A search that lets the holders apply the filter; with `ours`, only for own studies."""
         own = tuple(OwnQuery(**asdict(query)) for query in search.queries)
         if self._wanted == ReportState.UNREAD:
-            day, asked = _first_recent_day(), own if ours else (*search.queries, *own)
+            day = _first_recent_day()
+            asked = own if ours else (*search.queries, *own)
             unread = (replace(query, reported=False, priors_before=day) for query in asked)
             return replace(search, queries=tuple(unread))
         if ours:
@@ -134,7 +140,7 @@ class ReportStates(Frozen):
                 return self._wanted in ("", ReportState.UNREAD)
             return self._wanted in ("", states.get(uid))
 
-        matches = (each for each in found.matches if passes(study_uid_of(each)))
+        matches = (match for match in found.matches if passes(study_uid_of(match)))
         return replace(found, matches=tuple(matches)), states
 
     async def confirmed(self, found: FoundStudies, restricted: Container[str]) -> FoundStudies:
@@ -143,9 +149,10 @@ class ReportStates(Frozen):
             return found
         if not (uids := tuple(u for u in map(study_uid_of, found.matches) if u not in restricted)):
             return found
-        keys, order = ((STUDY_INSTANCE_UID, uids),), replace(NEWEST_FIRST, count=2 * len(uids))
+        keys = ((STUDY_INSTANCE_UID, uids),)
+        order = replace(NEWEST_FIRST, count=2 * len(uids))
         result = await self._node.finder.find_quickly(Query(Level.STUDY, keys, order=order))
-        known = {study_uid_of(e): e for e in result.matches}
+        known = {study_uid_of(match): match for match in result.matches}
         rows = Counter(map(study_uid_of, result.matches))
 
         def renewed(match: Match) -> Match:

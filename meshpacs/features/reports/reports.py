@@ -88,7 +88,8 @@ class Reports(Component):
 
     def __post_init__(self) -> None:
         self._context = self._finder.context
-        self.store, self._archived = self.submissions.store, self.submissions.archived
+        self.store = self.submissions.store
+        self._archived = self.submissions.archived
         self.measurements = Measurements(self.store, self._origin, self._erased)
         self._context.events.moved.add(self.measurements.follow_move)
         self._signing = trio.Lock()
@@ -107,31 +108,35 @@ class Reports(Component):
         """
         if not is_uid(study_uid):
             raise LocalFault("This is not a Study Instance UID.", "Copy one from a search.")
-        waiting, found = await self.store.signed(study_uid), []
+        waiting = await self.store.signed(study_uid)
+        found = []
         has_written = bool(await self.store.origins(study_uid))
         try:
             found = await self._in_mesh(study_uid)
         except Withheld:
             if not has_written:
                 raise
-        known = {each.uid for each in found}
-        return found + [self.submissions.view(e) for e in waiting if e.report.uid not in known]
+        known = {report.uid for report in found}
+        submitted = [self.submissions.view(row) for row in waiting if row.report.uid not in known]
+        return found + submitted
 
     async def _in_mesh(self, study_uid: str) -> list[ReportView]:
         query = Query(Level.SERIES, ((STUDY_INSTANCE_UID, (study_uid,)),), (MODALITY,))
         if not (found := (await self._finder.find_quickly(query)).matches):
             raise Withheld
-        series = [e for e in found if first_text(e.record, MODALITY) in REPORT_MODALITIES]
-        if all(self._context.node in each.holders for each in series):
+        series = [
+            match for match in found if first_text(match.record, MODALITY) in REPORT_MODALITIES
+        ]
+        if all(self._context.node in match.holders for match in series):
             await self._gate.open(LocalUser(), study_uid, Event.OPENED if series else None)
             return await self.stored(study_uid)
-        uids = frozenset(first_text(each.record, SERIES_INSTANCE_UID) for each in series)
+        uids = frozenset(first_text(match.record, SERIES_INSTANCE_UID) for match in series)
         metadata = await self._retrievals.find_metadata(study_uid, series=uids)
         reports = await trio.to_thread.run_sync(read_reports, metadata.documents())
-        if not any(each.is_program_result for each in reports):
+        if not any(report.is_program_result for report in reports):
             return reports
         # Only the manifests say whether an older release has stored such a document as final.
-        holders = {node for each in series for node in each.holders} - {self._context.node}
+        holders = {node for match in series for node in match.holders} - {self._context.node}
         await ask_manifests(self._context, self._manifests, study_uid, sorted(holders), own=False)
         unmarked = await self._context.executor.read(self._archived.unmarked, study_uid)
         return await trio.to_thread.run_sync(read_reports, metadata.documents(), unmarked)
@@ -147,8 +152,10 @@ class Reports(Component):
 
     async def discard(self, study_uid: str, name: str) -> None:
         """Remove a draft, or a signed report that the study's owner has not accepted."""
-        refused = [e.report.uid for e in await self.store.signed(study_uid) if e.report.refusal]
-        names = [*refused, *(each.id for each in await self.store.drafts(study_uid))]
+        refused = [
+            row.report.uid for row in await self.store.signed(study_uid) if row.report.refusal
+        ]
+        names = [*refused, *(draft.id for draft in await self.store.drafts(study_uid))]
         if name not in names or not await self.store.remove(study_uid, name):
             raise LocalFault("The study has no such draft or refused report.")
         self._audit.note(Event.CHANGED, study_uid, detail="discarded a draft or refused report")
@@ -173,14 +180,15 @@ class Reports(Component):
         Raises:
             MeshError: nothing was signed.
         """
-        context, text = self._context, report_text(text)
+        context = self._context
+        text = report_text(text)
         shown = dict.fromkeys(zip_longest(key_images, key_views[: len(key_images)]))
         key_images = tuple(image for image, _ in shown)
         key_views = tuple(view for _, view in shown) if any(key_views) else ()
         check_size(text, key_images, key_views)
         uid = uid_from(ascii((context.node, study_uid, key, signer, text, key_images, *key_views)))
         async with self._signing, self._unnamed(study_uid):
-            earlier = {each.uid: each for each in await self.of_study(study_uid)}
+            earlier = {report.uid: report for report in await self.of_study(study_uid)}
             if uid in earlier:
                 return earlier[uid]
             if seen is not None and earlier.keys() - {*seen}:
@@ -190,9 +198,11 @@ class Reports(Component):
                 )
             origin = await self._origin(study_uid)
             entries = await context.executor.read(self._archived.entries, study_uid)
-            if any(e not in entries or entries[e].modality in NO_IMAGES for e, _ in key_images):
+            if any(
+                uid not in entries or entries[uid].modality in NO_IMAGES for uid, _ in key_images
+            ):
                 raise unknown_key_image()
-            had = [(each.series_uid, each.modality) for each in entries.values()]
+            had = [(entry.series_uid, entry.modality) for entry in entries.values()]
             if digest:  # a copy here may lack a correction that its owner has just made
                 await self._decisions.hear_from(self._ownership.owner_of(origin.origin))
                 had = series_and_modalities(await self._unchanged(study_uid, digest))
@@ -218,7 +228,8 @@ class Reports(Component):
                     "A clinic must first take over its studies.",
                 )
             else:
-                # A report on two patients would wait, and the owner would accept it later.
+                # Refuse a study with two patients now. Otherwise the report would stay queued,
+                # and the owner would accept it once the study has been repaired.
                 await self._patients.check_one_patient(study_uid)
                 await self.store.sign(report, acting_user().name, origin)
         self._audit.note(Event.IMPORTED, study_uid, detail=SIGNED)
@@ -243,14 +254,14 @@ class Reports(Component):
             return False
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),), named=())
         found = await self._finder.find_quickly(query)
-        if not (holders := {node for each in found.matches for node in each.holders}):
+        if not (holders := {node for match in found.matches for node in match.holders}):
             return True
         with without_names(), suppress(MeshError):  # signing reports the error
             await self._attachments.learn_owners(study_uid)
         owners = await self._context.executor.read(self._ownership.remaining_owners, study_uid)
         others = owners - holders
         asked = found.report.asked if found.report else ()
-        return any(each.node in others and each.status is Status.ANSWERED for each in asked)
+        return any(member.node in others and member.status is Status.ANSWERED for member in asked)
 
     async def _unchanged(self, study_uid: str, digest: str) -> Sequence[Match]:
         """A study's instances. Raises `LocalFault` unless they are those of the digest."""
@@ -265,9 +276,9 @@ class Reports(Component):
     async def _submitted(self, report: ReportView) -> ReportView:
         with trio.move_on_after(DELIVERY_S):
             await self.submissions.worker.catch_up()
-        for each in await self.store.signed(report.study_uid):
-            if each.report.uid == report.uid:
-                return self.submissions.view(each)
+        for submission in await self.store.signed(report.study_uid):
+            if submission.report.uid == report.uid:
+                return self.submissions.view(submission)
         return replace(report, series_uid=uid_from(report.uid))
 
     async def receive(
@@ -295,7 +306,7 @@ class Reports(Component):
         version = version or ReportView(
             uid="", study_uid="", text="", signer="", clinic="", signed_us=wall_us()
         )
-        kind = version.status.value + " addendum" * version.is_addendum
+        kind = version.status.value + (" addendum" if version.is_addendum else "")
         report = replace(
             version, uid=uid_from(ascii((study_uid, key, kind, text, sha256(pdf).hexdigest()))),
             study_uid=study_uid, text=text, clinic=self._context.config.config.name,
@@ -303,7 +314,7 @@ class Reports(Component):
         )  # fmt: skip
         if version.status.is_final and not (lineage and lineage.has_waited):
             entries = await self._context.executor.read(self._archived.entries, study_uid)
-            had = ((each.series_uid, each.modality) for each in entries.values())
+            had = ((entry.series_uid, entry.modality) for entry in entries.values())
             report = replace(report, coverage=coverage_of(had))
         uid, is_new = await self._archived.add(report, pdf, lineage or Lineage())
         if is_new:
@@ -322,11 +333,13 @@ class Reports(Component):
             raise Unavailable("No clinic that has the study answers.", "Try again later.")
 
         def rank(node: NodeId) -> tuple[int, bool, NodeId]:
-            images = sum(each.modality not in NOT_READ for each in origins[node])
+            images = sum(entry.modality not in NOT_READ for entry in origins[node])
             return images, self._ownership.is_ours(node), node
 
         origin = max(origins, key=rank)
         restricting = self._ownership.restricting(study_uid) - {self._ownership.owner_of(origin)}
-        if not rank(origin)[0] and (restricting or {e.modality for e in origins[origin]} <= NOTES):
+        if not rank(origin)[0] and (
+            restricting or {entry.modality for entry in origins[origin]} <= NOTES
+        ):
             raise Withheld  # the images are erased or restricted, and only additions are left
         return StudyOrigin(study_uid, origin, self.submissions.erased_version(study_uid, origin))

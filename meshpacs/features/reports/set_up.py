@@ -13,7 +13,10 @@ from meshpacs.node.service import NodeService
 
 
 def set_up(node: NodeService, attachments: Attachments) -> Reports:
-    context, ownership, gate, retrievals = node.context, node.ownership, node.gate, node.retrievals
+    context = node.context
+    ownership = node.ownership
+    gate = node.gate
+    retrievals = node.retrievals
     archived = ArchivedReports(context, gate, ownership, attachments)
     submissions = Submissions(
         context, ReportStore(context.home.reports), archived, node.note_exchange, ownership,

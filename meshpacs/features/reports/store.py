@@ -102,7 +102,8 @@ class ReportStore(SqliteStore):
                 if old.editor == draft.editor or old.revision == draft.revision:
                     break
                 name = sha256(f"{name} {draft.editor}".encode()).hexdigest()[:32]
-            now = wall_us()  # as a revision, it is not repeated after a draft was removed
+            # The time serves as the revision, so none is reused after a draft was removed.
+            now = wall_us()
             revision = max(now, old.revision + 1 if old else 0)
             new = replace(draft, id=name, revision=revision, saved_us=now)
             _remove_draft(con, new)

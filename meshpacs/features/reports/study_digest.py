@@ -29,24 +29,27 @@ def patient_digest(matches: Iterable[Match]) -> str:
 
 
 def _patients(matches: Iterable[Match], tags: Sequence[int] = PATIENT_TAGS) -> set[tuple[str, ...]]:
-    records = {tuple(map(each.record.get, tags)): each.record for each in matches}
-    return {tuple(stripped_text(each, tag) for tag in tags) for each in records.values()}
+    records = {tuple(map(match.record.get, tags)): match.record for match in matches}
+    return {tuple(stripped_text(record, tag) for tag in tags) for record in records.values()}
 
 
 def study_digest(instances: Collection[Match]) -> str:
     """The digest of a study's patients and images. Reports and measurements do not count."""
     images = {
-        stripped_text(each.record, SOP_INSTANCE_UID)
-        for each in instances
-        if stripped_text(each.record, MODALITY) not in NO_IMAGES
+        stripped_text(instance.record, SOP_INSTANCE_UID)
+        for instance in instances
+        if stripped_text(instance.record, MODALITY) not in NO_IMAGES
     }
     return f"{patient_digest(instances)}-{len(images)}-{_digest([' '.join(sorted(images))])}"
 
 
 def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
     """Matches of instances, as `query/reported_images.py` takes them."""
-    records = (each.record for each in instances)
-    return [(stripped_text(e, SERIES_INSTANCE_UID), stripped_text(e, MODALITY)) for e in records]
+    records = (instance.record for instance in instances)
+    return [
+        (stripped_text(record, SERIES_INSTANCE_UID), stripped_text(record, MODALITY))
+        for record in records
+    ]
 
 
 def check_unchanged(

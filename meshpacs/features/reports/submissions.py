@@ -84,7 +84,9 @@ class Submissions(Component):
         )
 
     async def problems(self) -> Iterable[Problem]:
-        refused = {self.view(e).waits_for for e in await self.store.signed() if e.report.refusal}
+        refused = {
+            self.view(row).waits_for for row in await self.store.signed() if row.report.refusal
+        }
         return [
             Problem(
                 Health.DEGRADED,
@@ -99,9 +101,11 @@ class Submissions(Component):
     async def _submit_all(self) -> object:
         if await self.store.signed() and not await self._decisions.settled():
             return RETRY
-        silent, delayed = set[NodeId](), set[str]()
+        silent = set[NodeId]()
+        delayed = set[str]()
         for signed in await self.store.signed():
-            report, owner = signed.report, self._ownership.owner_of(signed.origin)
+            report = signed.report
+            owner = self._ownership.owner_of(signed.origin)
             if owner in silent or report.study_uid in delayed:  # an addendum follows its report
                 continue
             has_left = self._ownership.has_left(owner)
@@ -124,7 +128,8 @@ class Submissions(Component):
             await self.store.update(replace(report, refusal=refusal))
 
     async def _submit(self, signed: SignedReport, owner: NodeId) -> ReportAnswer | NoAnswer:
-        report, context = signed.report, self._context
+        report = signed.report
+        context = self._context
         message = SubmitReport(
             report.study_uid, report.uid, report.text.encode(), report.signer, signed.user,
             report.signed_us, report.key_images, report.predecessor, report.coverage or None,
@@ -148,7 +153,8 @@ class Submissions(Component):
 
     async def _answer(self, peer: NodeId, sent: SubmitReport) -> ReportAnswer:
         """Store a report from a clinic that may read the study. A refusal gives no reason."""
-        study_uid, clinic = sent.study_uid, self._context.name_of(peer)
+        study_uid = sent.study_uid
+        clinic = self._context.name_of(peer)
         if not (is_uid(study_uid) and is_uid(sent.uid)):
             return ReportAnswer(refused=True)
         try:

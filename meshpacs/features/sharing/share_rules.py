@@ -31,17 +31,20 @@ class ShareRules:
         link.
         """
         notes = self._notes(study_uid)
-        return {each.digest[:NAME_BYTES].hex(): each.note.at_s for each in notes}
+        return {signed.digest[:NAME_BYTES].hex(): signed.note.at_s for signed in notes}
 
     def _notes(self, study_uid: str) -> Iterator[SignedNote]:
-        notes, digest = self._store.table.notes, self._store.digest(study_uid)
-        yield from (each for each in notes.about(digest, *WITHDRAWALS) if not parts_of(each.note))
-        for each in notes.about(digest, Act.CORRECT):
-            content = self._store.unseal(study_uid, each.note.sealed)
+        notes = self._store.table.notes
+        digest = self._store.digest(study_uid)
+        yield from (
+            signed for signed in notes.about(digest, *WITHDRAWALS) if not parts_of(signed.note)
+        )
+        for correction in notes.about(digest, Act.CORRECT):
+            content = self._store.unseal(study_uid, correction.note.sealed)
             rule = None if content is None else read_rule(content)
             if rule is not None and rule.changes_patient:
-                yield each
-                yield from notes.about(each.digest, Act.END)
+                yield correction
+                yield from notes.about(correction.digest, Act.END)
 
     async def patients(self, study_uid: str) -> frozenset[str]:
         """Keyed digests of the study's Patient IDs in this archive.
@@ -51,5 +54,5 @@ class ShareRules:
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),), (PATIENT_ID,))
         found = await self._context.executor.read(self._context.archive.search, query)
         patient_ids = (first_text(row.record, PATIENT_ID) for row in found.rows)
-        digests = (self._store.digest(f"patient\0{study_uid}\0{each}") for each in patient_ids)
+        digests = (self._store.digest(f"patient\0{study_uid}\0{number}") for number in patient_ids)
         return frozenset(digest[:NAME_BYTES].hex() for digest in digests)

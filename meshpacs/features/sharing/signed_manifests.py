@@ -49,7 +49,9 @@ class SignedManifests(Component):
         valid = self._store.signed(study_uid)  # also updates this node's own
         signers = []
         stored = context.archive.manifests(study_uid).items()
-        versions = [(origin, each) for origin, (_, row) in stored for each in read_stored(row)]
+        versions = [
+            (origin, manifest) for origin, (_, row) in stored for manifest in read_stored(row)
+        ]
         for origin, manifest in versions:
             keys = context.roster.keys(NodeId(origin))
             is_listed = not series or any(uid.encode() in manifest for uid in series)

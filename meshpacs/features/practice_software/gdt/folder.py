@@ -71,7 +71,9 @@ class GdtFolder(Component):
         files, errors = await trio.to_thread.run_sync(_read_all, config, abandon_on_cancel=True)
         now_s = trio.current_time()
         self._applied.intersection_update(files)
-        self._pending = {e: self._pending.get(e, now_s) for e in files if e not in self._applied}
+        self._pending = {
+            file: self._pending.get(file, now_s) for file in files if file not in self._applied
+        }
         for file, seen_s in [*self._pending.items()]:
             if now_s - seen_s >= UNCHANGED_S[extent_of(file.data)]:
                 if await self._requests.take(file.path.name, file.data, file.written_s):

@@ -103,7 +103,8 @@ def extent_of(data: bytes) -> Extent:
     """Compare a file with its record lengths, which count CR LF whatever the line ends are."""
     lines = [line for line in _trimmed(data).splitlines() if line]
     lengths = (re.fullmatch(rb"...8100 *([0-9]{1,9}) *", line) for line in lines)
-    stated, actual = sum(int(e[1]) for e in lengths if e), sum(len(line) + 2 for line in lines)
+    stated = sum(int(length[1]) for length in lengths if length)
+    actual = sum(len(line) + 2 for line in lines)
     if not lines or actual < stated or _ends_within_line(data):
         return Extent.SHORT
     return Extent.WHOLE if actual == stated else Extent.UNKNOWN
@@ -134,7 +135,8 @@ def read_records(data: bytes) -> list[Record]:
         if not (parts := _LINE.fullmatch(line)):
             what = "Line {number} does not begin with a length and a field number."
             raise LocalFault(what, remedy).format(number=number)
-        field, content = parts[2].decode(), parts[3].strip()
+        field = parts[2].decode()
+        content = parts[3].strip()
         if field == Field.RECORD_TYPE:
             records.append({})
         if not records:
@@ -177,7 +179,7 @@ def _charset_of(text: bytes, stated: str) -> str:
     def letters(charset: str) -> float:
         decoded = text.decode(charset, "replace")
         found = [*re.finditer("[À-ÖØ-öø-ž\u2019]", decoded)]
-        pairs = ((decoded[each.start() - 1 : each.start()], each[0]) for each in found)
+        pairs = ((decoded[match.start() - 1 : match.start()], match[0]) for match in found)
         odd = sum((a == "\n" and b.islower()) or (a.islower() and b.isupper()) for a, b in pairs)
         return len(found) - odd / 2
 
@@ -205,6 +207,7 @@ def write_record(kind: RecordType, fields: Iterable[tuple[Field, str]], charset:
         content = writable(text, charset).encode(charset)[:MOST_CONTENT]
         return b"%03d%s%s\r\n" % (len(content) + LINE_OVERHEAD, field.encode(), content)
 
-    first, rest = line(Field.RECORD_TYPE, kind), b"".join(line(*e) for e in fields if e[1])
+    first = line(Field.RECORD_TYPE, kind)
+    rest = b"".join(line(*field) for field in fields if field[1])
     length = len(first) + LINE_OVERHEAD + 5 + len(rest)
     return first + line(Field.RECORD_LENGTH, f"{length:05}") + rest

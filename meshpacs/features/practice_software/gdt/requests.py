@@ -64,7 +64,7 @@ def file_name(name: str, devices: Sequence[str] = ()) -> FileName | None:
     """
     modalities = {
         device.strip().upper(): modality.strip()
-        for device, _, modality in (each.partition("=") for each in devices)
+        for device, _, modality in (device.partition("=") for device in devices)
     }
     known = "|".join(map(re.escape, sorted(modalities, key=len, reverse=True)))
     device = known or "[^._]+(?=_)|[^.]{1,4}"
@@ -92,12 +92,12 @@ class GdtRequests(Component):
         try:
             await self._apply(name, data, written_s)
         except LocalFault as fault:
-            self._shown.clear()  # its browser must not get the patient before
+            self._shown.clear()  # or the browser would open the previous patient
             records = []
             with suppress(LocalFault):
                 records = read_records(data)
             kind = first_type(data)
-            patients = tuple(_patient_of(each, "").patient for each in records)
+            patients = tuple(_patient_of(record, "").patient for record in records)
             return await self._store.refuse(Source("gdt", name), kind, data, fault, patients)
         return True
 
@@ -108,7 +108,8 @@ class GdtRequests(Component):
         """Apply each usable record, and then raise the `LocalFault` of the first unusable one."""
         parts = file_name(name, self._node.context.config.config.gdt_devices) or file_name(name)
         assert parts is not None
-        records, faults = read_records(data), []
+        records = read_records(data)
+        faults = []
         for number, record in enumerate(records):
             digest = name_for(name, data, written_s, number).encode()
             try:
@@ -130,7 +131,8 @@ class GdtRequests(Component):
             raise faults[0]
 
     async def _apply_record(self, name: FileName, record: Record) -> None:
-        kind, source = record[Field.RECORD_TYPE], Source("gdt", record[Field.SENDER])
+        kind = record[Field.RECORD_TYPE]
+        source = Source("gdt", record[Field.SENDER])
         if kind not in (RecordType.REQUEST, RecordType.SHOW, RecordType.PATIENT):
             raise LocalFault("Field 8000 has an unknown record type.", "Send 6301, 6302 or 6311.")
         _require(record, Field.PATIENT_ID)
@@ -144,16 +146,19 @@ class GdtRequests(Component):
         if kind == RecordType.REQUEST:
             await self._order(name, source, record, entry)
             return
-        now, given = datetime.now(UTC).astimezone(), asdict(entry).items()
+        now = datetime.now(UTC).astimezone()
+        given = asdict(entry).items()
         values = {field: checked_value(field, text, now) for field, text in given if text}
         change = patient_changes.PatientChange(source, entry.patient, values, is_merge=False)
         await proposals.propose(self._node, change)
         await patient_changes.update_worklist(self._node, change)
 
     async def _order(self, name: FileName, source: Source, record: Record, entry: Entry) -> None:
-        procedure, today = record[Field.PROCEDURE], datetime.now(UTC).astimezone().date()
+        procedure = record[Field.PROCEDURE]
+        today = datetime.now(UTC).astimezone().date()
         modality = name.modality or _modality(procedure) or _modality(name.device) or "OT"
-        test, described = record[Field.TEST], record[Field.TEST_NAME] or record[Field.TEST]
+        test = record[Field.TEST]
+        described = record[Field.TEST_NAME] or record[Field.TEST]
         described = " ".join(filter(None, (procedure or name.device, described)))
         entry = replace(
             entry, modality=modality, description=fitted_description(described, side_in(described))
@@ -183,8 +188,11 @@ class GdtRequests(Component):
         Raises:
             LocalFault: several senders have asked.
         """
-        now_s, wanted = trio.current_time(), sender.strip().upper()
-        found = [e for e, (end_s, _) in self._shown.items() if end_s > now_s and wanted in ("", e)]
+        now_s = trio.current_time()
+        wanted = sender.strip().upper()
+        found = [
+            key for key, (end_s, _) in self._shown.items() if end_s > now_s and wanted in ("", key)
+        ]
         if len(found) > 1:
             raise LocalFault(
                 "Several workstations have asked to show a patient.",

@@ -66,8 +66,8 @@ async def send_file(config: ConfigFile, result: Result, begin: Begin) -> bool:
 async def remove_unread(config: ConfigFile, results: Collection[Filed]) -> None:
     """Remove the result files that the practice software has not read, if the folder answers."""
     with trio.move_on_after(REMOVE_S):
-        for each in results if config.config.gdt_folder else ():
-            await _in_folder(config, partial(_remove, each.order, [each.digest]))
+        for result in results if config.config.gdt_folder else ():
+            await _in_folder(config, partial(_remove, result.order, [result.digest]))
 
 
 async def _in_folder(config: ConfigFile, work: Callable[[Path], T]) -> T:
@@ -94,7 +94,8 @@ def _names(order: OrderReference) -> list[str]:
 
 def _file_for(order: OrderReference, data: bytes, folder: Path) -> Path | None:
     """The next free file, or the one that got this record just before a crash."""
-    names, present = _names(order), {each.name.upper(): each for each in folder.iterdir()}
+    names = _names(order)
+    present = {file.name.upper(): file for file in folder.iterdir()}
     last = max((at for at, name in enumerate(names) if name.upper() in present), default=-1)
     with suppress(FileNotFoundError):
         if last >= 0 and read_file(file := present[names[last].upper()]) == data:
@@ -104,7 +105,8 @@ def _file_for(order: OrderReference, data: bytes, folder: Path) -> Path | None:
 
 def _remove(order: OrderReference, digests: Collection[str], folder: Path) -> bool:
     """Remove the files with these digests. False if one of them is not there any more."""
-    names, left = {name.upper() for name in _names(order)}, {*digests}
+    names = {name.upper() for name in _names(order)}
+    left = {*digests}
     for file in folder.iterdir():
         with suppress(FileNotFoundError):
             if file.name.upper() in names and (digest := _digest_of(read_file(file))) in digests:
@@ -119,7 +121,8 @@ def _digest_of(data: bytes) -> str:
 
 def result_record(result: Result) -> bytes:
     """Encode a result as a GDT record. Raises `ResultRefused` if GDT cannot hold the result."""
-    order, patient = result.order, result.patient
+    order = result.order
+    patient = result.patient
     code = next((code for code, name in CHARSETS.items() if name == order.repeated("charset")), "3")
     charset = CHARSETS[code]
     if writable(patient.number, charset) != patient.number:
@@ -138,7 +141,7 @@ def result_record(result: Result) -> bytes:
         (Field.PROCEDURE, order.repeated("procedure", "ALLG00")),
         (Field.DATE, _day_first(result.date)),
         (Field.TIME, result.time),
-        *((Field.TEST, each) for each in order.repeated("test").split(", ")),
+        *((Field.TEST, test) for test in order.repeated("test").split(", ")),
     ]
     for text in _texts(result):
         lines = textwrap.wrap(writable(text, charset), LINE_CHARACTERS)

@@ -78,13 +78,14 @@ class Refusal(LocalFault):
 
     def __init__(self, place: Place, code: Code, fault: MeshError) -> None:
         super().__init__(phrase("{field}: {cause}", field=place, cause=fault.what), fault.mend)
-        self.place, self.code = place, code
+        self.place = place
+        self.code = code
 
 
 def _narrow(data: bytes, codec: str) -> str:
     """Decode in pieces, into narrow text. Raises `UnicodeDecodeError`."""
     pieces = (data[at : at + limits.MIB] for at in range(0, len(data), limits.MIB))
-    return "".join(each.encode().decode("latin-1") for each in iterdecode(pieces, codec))
+    return "".join(text.encode().decode("latin-1") for text in iterdecode(pieces, codec))
 
 
 def _wide(narrow: str) -> str:
@@ -150,13 +151,13 @@ class Segment(Frozen):
     def repetitions(self, field: int) -> list[str]:
         """Each repetition as one text, since senders leave `^` and `&` in reports unescaped."""
         found = map(str, self.fields[field]) if field < len(self.fields) else ()
-        return ["" if each == NULL else _wide(self.syntax.unescaped(each)) for each in found]
+        return ["" if text == NULL else _wide(self.syntax.unescaped(text)) for text in found]
 
     def each_repetition(self, field: int) -> Iterator["Segment"]:
         """This segment once for each repetition of a field, with only that one in the field."""
         repeated = self.fields[field] if field < len(self.fields) else ()
-        for each in [repeated] if isinstance(repeated, str) else repeated:
-            yield replace(self, fields=[*[""] * field, [each]])
+        for repetition in [repeated] if isinstance(repeated, str) else repeated:
+            yield replace(self, fields=[*[""] * field, [repetition]])
 
     def is_null(self, field: int) -> bool:
         return self.raw(field) == NULL
@@ -166,14 +167,14 @@ class Message(Frozen):
     segments: Sequence[Segment] = ()
 
     def all(self, name: str) -> list[Segment]:
-        return [each for each in self.segments if each.name == name]
+        return [segment for segment in self.segments if segment.name == name]
 
     def first(self, name: str) -> Segment:
-        return next((each for each in self.segments if each.name == name), Segment(name))
+        return next((segment for segment in self.segments if segment.name == name), Segment(name))
 
     def groups(self, name: str) -> list["Message"]:
         """Each segment with this name, together with those up to the next one."""
-        starts = [at for at, each in enumerate(self.segments) if each.name == name]
+        starts = [at for at, segment in enumerate(self.segments) if segment.name == name]
         ends = [*starts[1:], None]
         return [Message(self.segments[a:b]) for a, b in zip(starts, ends, strict=False)]
 
@@ -250,7 +251,9 @@ def _parsed(data: bytes, codec: str) -> Message:
     text = re.sub(
         rf"\rADD(?:{re.escape(marks[0])}|(?=\r))", "", text
     )  # continues a segment (2.10.2)
-    syntax, counts, segments = _Syntax(marks, codec), dict[str, int](), []
+    syntax = _Syntax(marks, codec)
+    counts = dict[str, int]()
+    segments = []
     for fields in _structure(text, marks)[:-1]:
         name = str(fields[0])[:3]
         counts[name] = counts.get(name, 0) + 1
@@ -272,8 +275,8 @@ def _structure(narrow: str, marks: str) -> list[Any]:
 
 
 def _put_back(part: list[Any], values: Mapping[str, str]) -> list[Any]:
-    for at, each in enumerate(part):
-        part[at] = values.get(each, each) if isinstance(each, str) else _put_back(each, values)
+    for at, item in enumerate(part):
+        part[at] = values.get(item, item) if isinstance(item, str) else _put_back(item, values)
     return part
 
 
@@ -314,7 +317,7 @@ def build(
 def _written(value: Value, marks: str = "|^&") -> str:
     if isinstance(value, str):
         return "\\X2222\\" if value == NULL else re.sub("\r\n?", "\n", value).translate(_ESCAPED)
-    return marks[0].join(_written(each, marks[1:]) for each in value).rstrip(marks[0])
+    return marks[0].join(_written(part, marks[1:]) for part in value).rstrip(marks[0])
 
 
 def hl7_name(name: str) -> tuple[str, ...]:
@@ -327,6 +330,6 @@ def hl7_name(name: str) -> tuple[str, ...]:
 def dicom_name(components: Iterable[str]) -> str:
     """The reverse of `hl7_name`. DICOM cannot escape its own delimiters, so they become spaces."""
     family, given, middle, suffix, prefix = (
-        " ".join(re.sub(r"[\\^=]", " ", each).split()) for each in components
+        " ".join(re.sub(r"[\\^=]", " ", part).split()) for part in components
     )
     return f"{family}^{given}^{middle}^{prefix}^{suffix}".rstrip("^")

@@ -119,8 +119,9 @@ class DepartmentStore(Component):
         At a limit, the largest department loses its oldest message. So a busy laboratory does not
         displace the few orders of an imaging department.
         """
-        expires_s, sender = message.received_s + REFUSED_S, message.source.application
-        digests = " ".join(each.hex() for each in orders)
+        expires_s = message.received_s + REFUSED_S
+        sender = message.source.application
+        digests = " ".join(digest.hex() for digest in orders)
         row = message.name, expires_s, sender, code, digests, msgspec.json.encode(message), data
 
         def work(con: Connection) -> None:
@@ -133,7 +134,7 @@ class DepartmentStore(Component):
     async def codes_with(self, orders: Iterable[bytes]) -> set[str]:
         """The departments that have a kept order with one of these digests."""
         select = "SELECT code FROM counted WHERE instr(orders, ?)"
-        return {code for each in orders for (code,) in await self._rows(select, each.hex())}
+        return {code for digest in orders for (code,) in await self._rows(select, digest.hex())}
 
     async def kept(self, department: Department) -> list[RefusedMessage]:
         select = "SELECT document FROM counted WHERE sender = ? AND code = ? ORDER BY rowid"

@@ -27,17 +27,17 @@ class DecidedView(Frozen, kw_only=True):
 
 async def departments(store: PracticeStore) -> list[Department]:
     """The departments that staff may want to decide about, those with refused messages first."""
-    found = {(each.sender, each.code): each for each in await DepartmentStore(store).all()}
+    found = {(row.sender, row.code): row for row in await DepartmentStore(store).all()}
     waiting = Counter(
-        (each.source.application, code)
-        for each in await store.refused()
-        for code in each.departments
+        (message.source.application, code)
+        for message in await store.refused()
+        for code in message.departments
     )
     for (sender, code), count in waiting.items():
         if (sender, code) in found or not is_imaging_section(code):
             known = found.get((sender, code), Department(sender=sender, code=code))
             found[sender, code] = replace(known, waiting=count)
-    return sorted(found.values(), key=lambda each: (not each.waiting, each.sender, each.code))
+    return sorted(found.values(), key=lambda row: (not row.waiting, row.sender, row.code))
 
 
 async def decide(
@@ -48,7 +48,9 @@ async def decide(
     Raises:
         LocalFault: a value is invalid, or the department is not known without its `sender`.
     """
-    store, code, modality = node.practice_store, code.strip().upper(), modality.strip()
+    store = node.practice_store
+    code = code.strip().upper()
+    modality = modality.strip()
     if not code or decision not in [*Decision]:
         raise LocalFault("Give the code of a department, and imaging, other or undecided.")
     if modality and decision != Decision.IMAGING:
@@ -64,20 +66,22 @@ async def decide(
     node.audit.note(Event.CHANGED, detail=detail.strip())
     settled, reasons = await _retry_messages(store, department)
     listed = (
-        e for e in await departments(store) if (e.sender, e.code) == (department.sender, code)
+        row
+        for row in await departments(store)
+        if (row.sender, row.code) == (department.sender, code)
     )
     return DecidedView(department=next(listed, department), settled=settled, reasons=reasons)
 
 
 async def apply_kept_orders(store: PracticeStore) -> None:
     """Finish the decisions that a stop, or a full list of refused messages, has interrupted."""
-    for each in await DepartmentStore(store).all():
-        if each.decision is Decision.IMAGING and each.kept:
-            await _retry_messages(store, each)
+    for department in await DepartmentStore(store).all():
+        if department.decision is Decision.IMAGING and department.kept:
+            await _retry_messages(store, department)
 
 
 async def _sender_of(store: PracticeStore, code: str) -> str:
-    senders = [each.sender for each in await departments(store) if each.code == code]
+    senders = [row.sender for row in await departments(store) if row.code == code]
     if not senders:
         raise LocalFault(
             "The department {code} is not listed.",
@@ -98,22 +102,26 @@ async def _retry_messages(store: PracticeStore, department: Department) -> tuple
     settled = 0
     reasons: list[str] = []
     messages = [
-        each
-        for each in await store.refused()
-        if each.source.application == department.sender
-        and (department.code in each.departments or NO_SUCH_ORDER in each.reason)
+        message
+        for message in await store.refused()
+        if message.source.application == department.sender
+        and (department.code in message.departments or NO_SUCH_ORDER in message.reason)
     ]
-    refused = {each.name for each in messages}
+    refused = {message.name for message in messages}
     messages += await _due(store, department)
     while messages:
-        for each in sorted(messages, key=lambda each: each.received_s):
+        for message in sorted(messages, key=lambda message: message.received_s):
             try:
-                await (store.retry(each.name) if each.name in refused else _apply_kept(store, each))
+                await (
+                    store.retry(message.name)
+                    if message.name in refused
+                    else _apply_kept(store, message)
+                )
                 settled += 1
             except _NoRoom as fault:
                 return settled, [*reasons, str(fault)]
             except LocalFault as fault:
-                if department.code in each.departments:
+                if department.code in message.departments:
                     reasons.append(str(fault))
         messages = await _due(store, department)  # cancellations that have come meanwhile
     return settled, reasons

@@ -23,7 +23,8 @@ class EarlyReports:
     """
 
     def __init__(self, node: NodeService, receiver: Receiver) -> None:
-        self._node, self._receiver = node, receiver
+        self._node = node
+        self._receiver = receiver
         changes = StudyChanges(node.context.executor, self._retry_for)
         self.worker = Worker("early_reports", changes.poll, LOOK_S, prepare=self._retry_all)
 
@@ -35,12 +36,16 @@ class EarlyReports:
         if changed and (waiting := await self._receiver.refused_reports()):
             context = self._node.context
             studies = await context.executor.read(context.archive.study_patients, [*changed])
-            patients = {patient_in(r) for each in studies.values() for r in each.records}
-            numbers = {e.number for each in patients for e in self._node.decisions.known_as(each)}
+            patients = {patient_in(r) for study in studies.values() for r in study.records}
+            numbers = {
+                alias.number
+                for patient in patients
+                for alias in self._node.decisions.known_as(patient)
+            }
             await self._retry(await messages_about(self._node.practice_store, waiting, numbers))
 
     async def _retry(self, messages: Iterable[RefusedMessage]) -> None:
-        for each in messages:
-            act_for(ActingUser(f"HL7 {each.source.application}".strip(), ""))
+        for message in messages:
+            act_for(ActingUser(f"HL7 {message.source.application}".strip(), ""))
             with suppress(LocalFault):  # it goes on waiting, with this reason
-                await self._node.practice_store.retry(each.name)
+                await self._node.practice_store.retry(message.name)

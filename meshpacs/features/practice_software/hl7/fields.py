@@ -89,7 +89,7 @@ def at(segment: Segment, field: int, component: int = 1) -> Found:
 
 def first_of(*found: Found) -> Found:
     """The first value that is not empty, or else the first."""
-    return next((each for each in found if each.text), found[0])
+    return next((value for value in found if value.text), found[0])
 
 
 def missing(place: Place) -> Refusal:
@@ -148,7 +148,7 @@ def departments_in(message: Message) -> tuple[str, ...]:
 def as_waiting(message: Message, name: str, own_issuer: str, received_s: float) -> RefusedMessage:
     """The record under which a message is kept, as yet without a reason."""
     named = (*message.all("PID"), *message.all("MRG"))[: 2 * limits.MAX_HL7_GROUPS]
-    found = dict.fromkeys(patient_of(each, own_issuer) for each in named)
+    found = dict.fromkeys(patient_of(segment, own_issuer) for segment in named)
     study_uid = ""
     with suppress(Refusal):
         study_uid = study_in(message).text
@@ -158,7 +158,7 @@ def as_waiting(message: Message, name: str, own_issuer: str, received_s: float) 
         kind=kind_of(message),
         reason="",
         received_s=received_s,
-        patients=tuple(each for each in found if each.number or each.patient_name),
+        patients=tuple(patient for patient in found if patient.number or patient.patient_name),
         study_uid=study_uid,
         departments=departments_in(message),
     )
@@ -177,9 +177,9 @@ def patient_of(segment: Segment, own_issuer: str, *, as_before: bool = False) ->
     is_pid = segment.name == "PID"
     ids = []
     for field in (3, 2) if is_pid else (1, 4):
-        for each in islice(segment.each_repetition(field), MOST_IDS):
+        for identifier in islice(segment.each_repetition(field), MOST_IDS):
             number, name, universal, kind = (
-                each.text(field, *part)[:MOST_CHARACTERS]
+                identifier.text(field, *part)[:MOST_CHARACTERS]
                 for part in ((1, 1), (4, 1), (4, 2), (5, 1))
             )
             issuer = name or universal
@@ -193,7 +193,7 @@ def patient_of(segment: Segment, own_issuer: str, *, as_before: bool = False) ->
             if as_before:
                 rank = False, is_foreign, kind not in ("MR", "PI"), bool(kind)
             ids += [(rank, number, issuer)] if number else []
-    _, number, issuer = min(ids, key=lambda each: each[0], default=((), "", ""))
+    _, number, issuer = min(ids, key=lambda candidate: candidate[0], default=((), "", ""))
     born = at(segment, 7).text if is_pid else ""
     if re.fullmatch(r"\d{4}(\d\d(00)?)?", born):  # DICOM has no date without a day
         born = ""
@@ -203,7 +203,7 @@ def patient_of(segment: Segment, own_issuer: str, *, as_before: bool = False) ->
 
 def patients_of(segment: Segment, own_issuer: str) -> list[StudyPatient]:
     """The patient of a PID or MRG, and then with the ID that 0.4.0 chose, if that is another."""
-    found = (patient_of(segment, own_issuer, as_before=each) for each in (False, True))
+    found = (patient_of(segment, own_issuer, as_before=as_before) for as_before in (False, True))
     return [*dict.fromkeys(found)]
 
 
@@ -230,7 +230,7 @@ def name_in(segment: Segment, field: int, start: int = 2) -> Found:
     legal = (n for n in range(1, MOST_IDS + 1) if segment.text(field, 7, repetition=n) == "L")
     chosen = next(legal, 1) if start == 1 else 1
     parts = (segment.text(field, start + n, repetition=chosen) for n in range(5))
-    name = dicom_name(each[:MOST_CHARACTERS] for each in parts)
+    name = dicom_name(part[:MOST_CHARACTERS] for part in parts)
     return Found(name, segment.at(field))
 
 
@@ -317,7 +317,9 @@ def side_of(obr: Segment) -> str:
 def coded_side(obr: Segment) -> str:
     """A code's text wins, as local codes differ: `L^Lumbar` is no side."""
     found = [(obr.text(15, n, 1), obr.text(15, n, 2)) for n in (5, 4)]
-    found += ((e.text(n), e.text(n, 2)) for n in (46, 47, 45) for e in obr.each_repetition(n))
+    found += (
+        (code.text(n), code.text(n, 2)) for n in (46, 47, 45) for code in obr.each_repetition(n)
+    )
     return side_in(" ".join(side_code(code, text) or text or code for code, text in found))
 
 
@@ -345,7 +347,7 @@ def observed_values(obx: Segment) -> list[str]:
     """The values of an observation as text, with their codes, or their unit, range and flag."""
     values = obx.repetitions(5) or [""]
     if obx.text(2) in CODES:
-        coded = ((each.text(5), each.text(5, 2)) for each in obx.each_repetition(5))
+        coded = ((value.text(5), value.text(5, 2)) for value in obx.each_repetition(5))
         return [
             f"{text} ({code})" if code and text else text or code for code, text in coded
         ] or values
@@ -353,7 +355,7 @@ def observed_values(obx: Segment) -> list[str]:
         return values
     remarks = ", ".join(filter(None, (at(obx, 8).text, at(obx, 7).text)))
     rest = f" {at(obx, 6).text}".rstrip() + (remarks and f" ({remarks})")
-    return [each.replace("^", "") + rest for each in values]
+    return [value.replace("^", "") + rest for value in values]
 
 
 def is_study_uid(obx: Segment) -> bool:

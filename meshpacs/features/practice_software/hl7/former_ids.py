@@ -31,7 +31,8 @@ MOST_LINKS = limits.MAX_PATIENT_LINKS * 3 // 4
 
 async def join_former_ids(node: NodeService, message: Message) -> None:
     """Link both IDs of each patient in a message. In doubt, propose a correction to staff."""
-    source, store = fields.source_of(message.first("MSH")), node.practice_store
+    source = fields.source_of(message.first("MSH"))
+    store = node.practice_store
     for pid in message.all("PID"):
         present, *others = fields.patients_of(pid, node.patients.own_issuer)
         if not (others and _is_valid(pid, present)):
@@ -71,11 +72,11 @@ async def _join(
         old = [*studied]
     decisions = node.patients.links
     pairs = [(one, other) for one, other in product(old, new) if one.patient_id != other.patient_id]
-    verdicts = {decisions.between(*each) for each in pairs}
+    verdicts = {decisions.between(*pair) for pair in pairs}
     if False in verdicts or None not in verdicts:
         return False
     # A family may share an insurance number, and consents follow a link by the ID alone.
-    reasons = {compare(each, present, Ids.LINKED) for each in (*old, *new)}
+    reasons = {compare(patient, present, Ids.LINKED) for patient in (*old, *new)}
     if reasons <= {Reason.EQUAL, Reason.SPELLING} and await _link(node, pairs):
         return True
     proposed = [
@@ -109,12 +110,12 @@ async def _link(node: NodeService, pairs: Collection[tuple[StudyPatient, StudyPa
 def _with_issuers(node: NodeService, patient: StudyPatient) -> list[StudyPatient]:
     """A patient as images may have them: many modalities drop the sender's issuer."""
     own = node.patients.own_issuer
-    return [replace(patient, issuer=each) for each in sorted({patient.issuer or own, own})]
+    return [replace(patient, issuer=issuer) for issuer in sorted({patient.issuer or own, own})]
 
 
 async def _in_studies(node: NodeService, sent: StudyPatient) -> dict[StudyPatient, set[str]]:
     """The patients with an ID in this clinic's studies, each with its values of Patient's Sex."""
-    ids = {each.patient_id for each in _with_issuers(node, sent)}
+    ids = {patient.patient_id for patient in _with_issuers(node, sent)}
     found: dict[StudyPatient, set[str]] = {}
     for patient, sex in map(spelling_in, await own_studies_with(node, PATIENT_ID, sent.number)):
         if patient.patient_id in ids:
@@ -125,5 +126,7 @@ async def _in_studies(node: NodeService, sent: StudyPatient) -> dict[StudyPatien
 async def _in_orders(node: NodeService, sent: StudyPatient) -> list[StudyPatient]:
     """The patients with an ID in orders, whose images may still come."""
     orders = await node.practice_store.orders_of(sent.number)
-    ordered = dict.fromkeys(e.patient for e in orders if e.patient.issuer == sent.issuer)
-    return [each for patient in ordered for each in _with_issuers(node, patient)]
+    ordered = dict.fromkeys(
+        order.patient for order in orders if order.patient.issuer == sent.issuer
+    )
+    return [variant for patient in ordered for variant in _with_issuers(node, patient)]

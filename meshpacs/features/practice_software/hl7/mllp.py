@@ -3,7 +3,8 @@
 from meshpacs.common import limits
 from meshpacs.common.structs import Frozen
 
-START, END = b"\x0b", b"\x1c"
+START = b"\x0b"
+END = b"\x1c"
 
 HEAD_BYTES = 8192
 """Bytes that are kept of a message that is too large, to name its sender and its patient."""
@@ -40,7 +41,9 @@ class FrameReader:
             self._add(piece)
             if self.in_frame:
                 frames.append(Frame(bytes(self._data), self._is_whole))
-            self._data, self._is_whole, self.in_frame = bytearray(), True, False
+            self._data = bytearray()
+            self._is_whole = True
+            self.in_frame = False
         self._add(rest)
         return frames
 
@@ -51,4 +54,5 @@ class FrameReader:
         if self._is_whole:
             self._data += piece
             if len(self._data) > limits.MAX_HL7_MESSAGE_BYTES:
-                self._data, self._is_whole = self._data[:HEAD_BYTES], False
+                self._data = self._data[:HEAD_BYTES]
+                self._is_whole = False

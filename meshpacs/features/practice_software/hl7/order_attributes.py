@@ -51,16 +51,18 @@ def order_attributes(message: Message, order: Message, part: Message) -> Attribu
 
     `order` has the segments from an ORC on, and `part` those from one of its OBR on.
     """
-    obr, orc = part.first("OBR"), order.first("ORC")
+    obr = part.first("OBR")
+    orc = order.first("ORC")
     timing = part.first("TQ1") or order.first("TQ1")
     priority = first_of(at(timing, 9), at(orc, 7, 6), at(obr, 27, 6), at(obr, 5)).text.upper()
-    reason, state = "; ".join(_texts(obr, 31) or _texts(orc, 16)), "; ".join(_texts(obr, 12))
+    reason = "; ".join(_texts(obr, 31) or _texts(orc, 16))
+    state = "; ".join(_texts(obr, 12))
     alerts = plain_text("; ".join(obr.repetitions(13)))
     if len(state) > LONGEST["LO"]:
         alerts = f"{alerts}; {state}".lstrip("; ")
-    diagnoses = ("; ".join(_texts(each, 3) or _texts(each, 4)) for each in part.all("DG1"))
-    before_request = Message([*takewhile(lambda each: each.name != "OBR", order.segments)])
-    notes = {each.sequence: each for each in (*before_request.all("NTE"), *part.all("NTE"))}
+    diagnoses = ("; ".join(_texts(dg1, 3) or _texts(dg1, 4)) for dg1 in part.all("DG1"))
+    before_request = Message([*takewhile(lambda segment: segment.name != "OBR", order.segments)])
+    notes = {nte.sequence: nte for nte in (*before_request.all("NTE"), *part.all("NTE"))}
     found = patient_attributes(message) | {
         "RequestedProcedurePriority": PRIORITIES.get(re.sub(r"^T[SMHDWL]\d+$", "T", priority)),
         "MedicalAlerts": _lines([alerts], obr.at(13)),
@@ -88,9 +90,9 @@ def step_attributes(obr: Segment, ipc: Segment, described: str) -> Attributes:
     site = obr.text(15, 4, 2) or obr.text(15, 4)
     further = [site, *(text for field in (45, 46, 47) for text in _texts(obr, field))]
     further = [
-        each
-        for each in further
-        if each.casefold() != side_in(each) and not fields.side_code(each, "")
+        text
+        for text in further
+        if text.casefold() != side_in(text) and not fields.side_code(text, "")
     ]
     may_be_cut = len(described) > LONGEST["LO"] - len(", bilateral")
     found = {
@@ -105,13 +107,16 @@ def step_attributes(obr: Segment, ipc: Segment, described: str) -> Attributes:
 
 def patient_attributes(message: Message) -> Attributes:
     """The attributes that are the same for all orders or appointments of a message."""
-    pv1, pid = message.first("PV1"), message.first("PID")
-    states = [each.text(15).upper() for each in pv1.each_repetition(15) if each.text(15)]
+    pv1 = message.first("PV1")
+    pid = message.first("PID")
+    states = [value.text(15).upper() for value in pv1.each_repetition(15) if value.text(15)]
     after_pid = message.segments[message.segments.index(pid) + 1 :] if pid else ()
-    notes = Message([*takewhile(lambda each: each.name in ("PD1", "NTE"), after_pid)]).all("NTE")
+    notes = Message([*takewhile(lambda segment: segment.name in ("PD1", "NTE"), after_pid)]).all(
+        "NTE"
+    )
     found: Attributes = {
         "PregnancyStatus": 3 if "B6" in states else None,
-        "SpecialNeeds": ", ".join(AMBULATORY[each] for each in states if each in AMBULATORY),
+        "SpecialNeeds": ", ".join(AMBULATORY[state] for state in states if state in AMBULATORY),
         "Allergies": allergies_in(message, "AL1"),
         "PatientComments": notes_in(notes),
         "AdmissionID": plain_text(pv1.text(19) or pid.text(18))[: LONGEST["LO"]],
@@ -129,8 +134,13 @@ def patient_attributes(message: Message) -> Attributes:
 
 def allergies_in(message: Message, name: str) -> list[str]:
     """The allergies in a message's AL1, which lists all, or in its IAM, which adds to them."""
-    listed = (e for e in message.all(name) if name == "AL1" or e.text(6).upper() != "D")
-    found = (filter(None, (", ".join(_texts(e, 3)), ", ".join(_texts(e, 5)))) for e in listed)
+    listed = (
+        segment for segment in message.all(name) if name == "AL1" or segment.text(6).upper() != "D"
+    )
+    found = (
+        filter(None, (", ".join(_texts(allergy, 3)), ", ".join(_texts(allergy, 5))))
+        for allergy in listed
+    )
     return _lines(map(": ".join, found), Place(name, 3))
 
 
@@ -138,14 +148,14 @@ def with_protocols(step: Mapping[str, Any], other: Mapping[str, Any]) -> Attribu
     """The attributes of a step, with the protocols of a further request for it."""
     codes = [
         *step.get(PROTOCOLS, ()),
-        *(e for e in other.get(PROTOCOLS, ()) if e not in step.get(PROTOCOLS, ())),
+        *(code for code in other.get(PROTOCOLS, ()) if code not in step.get(PROTOCOLS, ())),
     ]
     return {**other, **step} | ({PROTOCOLS: codes} if codes else {})
 
 
 def notes_in(notes: Iterable[Segment]) -> str:
     """The text of NTE segments."""
-    return _comment((line for each in notes for line in each.repetitions(3)), Place("NTE", 3))
+    return _comment((line for note in notes for line in note.repetitions(3)), Place("NTE", 3))
 
 
 def _observations(observed: Iterable[Segment]) -> Attributes:
@@ -174,15 +184,15 @@ def _observations(observed: Iterable[Segment]) -> Attributes:
 
 def _texts(segment: Segment, field: int) -> list[str]:
     """The text of each repetition of a coded field, or else its code."""
-    found = (each.text(field, 2) or each.text(field) for each in segment.each_repetition(field))
+    found = (value.text(field, 2) or value.text(field) for value in segment.each_repetition(field))
     return [*filter(None, found)]
 
 
 def _codes(segment: Segment, field: int, start: int = 1) -> list[dict[str, str]]:
     """A code sequence. A code without a coding system is local; a text alone is no code."""
     found = []
-    for each in segment.each_repetition(field):
-        code, text, system = (plain_text(each.text(field, start + n)) for n in range(3))
+    for repetition in segment.each_repetition(field):
+        code, text, system = (plain_text(repetition.text(field, start + n)) for n in range(3))
         if code and (text or system):
             keyword = "CodeValue" if len(code) <= LONGEST["SH"] else "LongCodeValue"
             scheme = system[: LONGEST["SH"]] or "L"

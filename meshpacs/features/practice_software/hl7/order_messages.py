@@ -38,7 +38,8 @@ from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source
 from meshpacs.typed.modalities import codes_of
 
-NEW, CHANGES = ("NW", "SN", "CH", "RO", "PA"), ("XO", "XX", "XR")
+NEW = ("NW", "SN", "CH", "RO", "PA")
+CHANGES = ("XO", "XX", "XR")
 CANCELLING = ("CA", "OC", "CR", "DC", "OD", "DR", "RP", "RU", "RQ")
 HOLDING = ("HD", "OH", "HR")
 NEWS = ("SC", "OK", "NA", "RE", "SR", "RR", "RL", "OE", "OR")
@@ -49,8 +50,11 @@ STATES = {
 }  # fmt: skip
 """Words for the states of an order (HL7 table 0038)."""
 
-BOOKING, UNBOOKING = ("S12", "S13", "S14", "S18", "S19"), ("S15", "S16", "S17", "S26")
-"""Trigger events of SIU."""
+BOOKING = ("S12", "S13", "S14", "S18", "S19")
+"""Trigger events of SIU that book or change an appointment."""
+
+UNBOOKING = ("S15", "S16", "S17", "S26")
+"""Trigger events of SIU that call an appointment off."""
 
 UNBOOKED = ("cancelled", "canceled", "no show", "deleted", "dc", "noshow")
 """States of an appointment (HL7 table 0278)."""
@@ -91,14 +95,17 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
 
     Returns why the message needs no action; "" if it has had an effect.
     """
-    header, pid, store = message.first("MSH"), message.first("PID"), node.practice_store
+    header = message.first("MSH")
+    pid = message.first("PID")
+    store = node.practice_store
     source = fields.source_of(header)
     sent_s = fields.sent_s(header, arrival.received_s or store.now_s())
     requests = await _read_requests(node, source, message, arrival.only)
     if arrival.only:
-        placing = (each.numbers for each in requests.imaging if not each.cancels)
+        placing = (request.numbers for request in requests.imaging if not request.cancels)
         await other_orders.forget(store, source, placing)
-    patients, checked = fields.patients_of(pid, node.patients.own_issuer), []
+    patients = fields.patients_of(pid, node.patients.own_issuer)
+    checked = []
     others = [*requests.others]
     for request in requests.imaging:
         related = await store.orders_with(request.numbers)
@@ -119,7 +126,7 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
         places |= {"date": request.start.place, "study_uid": request.study}
         with fields.located(request.place, Code.UNKNOWN_KEY_IDENTIFIER, places):
             known = await orders.known_orders(node, mention)
-            if request.only_changes and known and all(each.cancelled for each in known):
+            if request.only_changes and known and all(order.cancelled for order in known):
                 raise LocalFault("This order was cancelled.", "Place it again with ORC-1 NW.")
             order = (
                 None if request.cancels else await _order(node, message, request, mention, known)
@@ -129,12 +136,12 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
         await other_orders.set_aside(node, message, arrival, others, has_imaging=bool(checked))
     for former in patients[1:] if checked else ():
         await keep_objections(node, former.patient_id, patients[0].patient_id)
-    for place, places, each in checked:
+    for place, places, action in checked:
         with fields.located(place, Code.UNKNOWN_KEY_IDENTIFIER, places):
-            if isinstance(each, orders.Order):
-                await orders.place_order(node, each)
+            if isinstance(action, orders.Order):
+                await orders.place_order(node, action)
             else:
-                await orders.cancel_order(node, each)
+                await orders.cancel_order(node, action)
     return "" if checked else fields.NOT_FOR_IMAGING if others else fields.ONLY_NEWS
 
 
@@ -147,14 +154,24 @@ async def _read_requests(
     """
     triage = await triage_for(node, message)
     requests = await trio.to_thread.run_sync(_requests, message, triage, ())
-    stored = [e.numbers for e in requests.others if await _is_stored(node, source, e, requests)]
+    stored = [
+        other.numbers
+        for other in requests.others
+        if await _is_stored(node, source, other, requests)
+    ]
     if stored:
         requests = await trio.to_thread.run_sync(_requests, message, triage, stored)
     if not only:
         return requests
     return _Requests(
-        imaging=[e for e in requests.imaging if service_digest(source, e.numbers) in only],
-        others=[e for e in requests.others if service_digest(source, e.numbers) in only],
+        imaging=[
+            request
+            for request in requests.imaging
+            if service_digest(source, request.numbers) in only
+        ],
+        others=[
+            other for other in requests.others if service_digest(source, other.numbers) in only
+        ],
     )
 
 
@@ -166,11 +183,14 @@ async def _is_stored(
     related = await orders.related_orders(node, source, numbers)
     if not related:
         return False
-    known = {e.numbers.service or e.details.get("service") or e.description for e in related}
+    known = {
+        order.numbers.service or order.details.get("service") or order.description
+        for order in related
+    }
     if numbers.service in known or (numbers.of_appointment and not numbers.service):
         return True
-    beside = [each.numbers for each in among.imaging]
-    beside += (each.numbers for each in among.others if each is not other)
+    beside = [request.numbers for request in among.imaging]
+    beside += (order.numbers for order in among.others if order is not other)
     if other.intent is Intent.NEW or any(map(numbers.agree_with, beside)):
         return False
     store = node.practice_store
@@ -192,7 +212,9 @@ async def _patient_of(
     for order in related:
         if sent[0].number != order.patient.number in later:
             return order.patient
-    return next((p for p in sent if any(p.number == e.patient.number for e in related)), sent[0])
+    return next(
+        (p for p in sent if any(p.number == order.patient.number for order in related)), sent[0]
+    )
 
 
 async def _order(
@@ -203,14 +225,17 @@ async def _order(
     known: Sequence[PlacedOrder],
 ) -> orders.Order:
     """The checked order. Empty fields keep the values of the `known` examination's entry."""
-    header, pid, home = message.first("MSH"), message.first("PID"), node.context.home
+    header = message.first("MSH")
+    pid = message.first("PID")
+    home = node.context.home
     sent = request.values | fields.patient_values(
         pid, mention.patient or StudyPatient("", "", "", "")
     )
-    old, side = None, request.numbers.side
-    for each in known[:1]:
-        old = await trio.to_thread.run_sync(read_entry, home.scheduled / f"{each.name}.json")
-        side = side or each.numbers.side
+    old = None
+    side = request.numbers.side
+    for order in known[:1]:
+        old = await trio.to_thread.run_sync(read_entry, home.scheduled / f"{order.name}.json")
+        side = side or order.numbers.side
     values = asdict(entry_of(old) if old else Entry())
     values |= {key: "" for key, field in fields.OF_PID.items() if pid.is_null(field)}
     values |= {key: found.text for key, found in sent.items() if found.text}
@@ -235,36 +260,41 @@ def _requests(message: Message, triage: Triage, stored: Collection[OrderNumbers]
     """The examinations of a message, each with numbers of its own. `stored` ones always count."""
     is_siu = message.first("MSH").text(9) == "SIU"
     read = [*(_appointments if is_siu else _orders)(message, triage, stored)]
-    found = _Requests(others=[each for each in read if isinstance(each, OtherOrder)])
-    requests = _by_step([each for each in read if isinstance(each, _Request)])
+    found = _Requests(others=[order for order in read if isinstance(order, OtherOrder)])
+    requests = _by_step([order for order in read if isinstance(order, _Request)])
     if len(requests) > limits.MAX_HL7_GROUPS:
         raise fields.too_many(requests[-1].place, limits.MAX_HL7_GROUPS)
-    placing = [each for each in requests if not each.cancels]
-    for each in requests:
-        numbers = each.numbers
+    placing = [request for request in requests if not request.cancels]
+    for request in requests:
+        numbers = request.numbers
         if not (numbers.placer or numbers.filler):
-            raise fields.missing(each.place)
-        siblings = [] if each.cancels else [e for e in placing if e.numbers.agree_with(numbers)]
-        twins = [id(e) for e in siblings if is_same_examination(e.numbers, numbers)]
+            raise fields.missing(request.place)
+        siblings = (
+            []
+            if request.cancels
+            else [other for other in placing if other.numbers.agree_with(numbers)]
+        )
+        twins = [id(other) for other in siblings if is_same_examination(other.numbers, numbers)]
         if twins[1:]:
-            numbers = replace(numbers, step=f"{numbers.step}#{twins.index(id(each)) + 1}")
-        # Beside others of its order, an examination is not a change of one of them.
-        intent = Intent.NEW if siblings[1:] else each.intent
-        found.imaging.append(replace(each, numbers=numbers, intent=intent))
+            numbers = replace(numbers, step=f"{numbers.step}#{twins.index(id(request)) + 1}")
+        # If an order lists several examinations, each is new and does not change its siblings.
+        intent = Intent.NEW if siblings[1:] else request.intent
+        found.imaging.append(replace(request, numbers=numbers, intent=intent))
     return found
 
 
 def _by_step(requests: list[_Request]) -> list[_Request]:
     """Join the requests for one step: IHE repeats a step's segments for each of its protocols."""
     found: dict[object, _Request] = {}
-    for n, each in enumerate(requests):
+    for n, request in enumerate(requests):
         key = (
-            (each.numbers, each.intent, each.values["modality"].text)
-            if each.details.get("step_id")
+            (request.numbers, request.intent, request.values["modality"].text)
+            if request.details.get("step_id")
             else n
         )
-        if (first := found.setdefault(key, each)) is not each:
-            old, new = first.identifiers, each.identifiers
+        if (first := found.setdefault(key, request)) is not request:
+            old = first.identifiers
+            new = request.identifiers
             found[key] = replace(
                 first,
                 identifiers=replace(
@@ -283,21 +313,24 @@ def _orders(
     """The examinations of an order message, and its other orders."""
     if not (groups := message.groups("ORC")):
         raise fields.missing(Place("ORC"))
-    has_children = any(each.text(1).upper() == "CH" for each in message.all("ORC"))
+    has_children = any(orc.text(1).upper() == "CH" for orc in message.all("ORC"))
     for group in groups:
         orc = group.first("ORC")
-        control, state = orc.text(1).upper(), STATES.get(orc.text(5).upper(), orc.text(5).upper())
+        control = orc.text(1).upper()
+        state = STATES.get(orc.text(5).upper(), orc.text(5).upper())
         cancels = control in CANCELLING or state in ("CA", "DC", "RP")
         # The progress of an examination comes from MPPS.
         is_due = state == "SC" or (control not in NEWS and state != "CM")
         intent = Intent.CANCEL if cancels else Intent.NEW if control in NEW else Intent.CHANGE
         only_changes = not cancels and control in CHANGES and state != "SC"
         for part in group.groups("OBR") or [group]:
-            obr, purpose = part.first("OBR"), triage.purpose_of(orc, part)
+            obr = part.first("OBR")
+            purpose = triage.purpose_of(orc, part)
             numbers, _ = _numbers_in(orc, obr, Segment("IPC"), triage.accession_field)
             if purpose is not Purpose.IMAGING and numbers not in stored:
                 if not (cancels or is_due):
-                    purpose = Purpose.OTHER  # news would have no effect on an imaging order either
+                    # A mere status update would not affect an imaging order either.
+                    purpose = Purpose.OTHER
                 yield OtherOrder(numbers, intent, purpose, obr.at(24), fields.department_of(obr))
             elif not cancels and (state == "HD" or control in HOLDING):
                 fault = LocalFault(
@@ -325,7 +358,9 @@ def _numbers_in(
 def _examination(
     message: Message, order: Message, part: Message, ipc: Segment, triage: Triage
 ) -> _Request:
-    orc, obr, study = order.first("ORC"), part.first("OBR"), fields.study_in(part, ipc)
+    orc = order.first("ORC")
+    obr = part.first("OBR")
+    study = fields.study_in(part, ipc)
     numbers, of_accession = _numbers_in(orc, obr, ipc, triage.accession_field)
     numbers = replace(numbers, study_uid=study.text)
     if {fields.coded_side(obr), fields.described_side(obr)} == {"left", "right"}:
@@ -374,7 +409,8 @@ def _appointments(
 ) -> Iterator[_Request | OtherOrder]:
     """Like `_orders`. An appointment for an order is that order, and makes no second entry."""
     sch, aig, ail = map(message.first, ("SCH", "AIG", "AIL"))
-    event, study = fields.event_of(message).text, fields.study_in(message)
+    event = fields.event_of(message).text
+    study = fields.study_in(message)
     cancels = event in UNBOOKING or sch.text(25).lower() in UNBOOKED
     numbers = OrderNumbers(at(sch, 26).text, at(sch, 27).text, study_uid=study.text)
     if not (numbers.placer or numbers.filler):
@@ -391,7 +427,7 @@ def _appointments(
         step_attributes={"CommentsOnTheScheduledProcedureStep": notes} if notes else {},
     )
     intent = Intent.CANCEL if cancels else Intent.NEW if event == "S18" else Intent.CHANGE
-    resources = " ".join(each.text(3, n) for each in (aig, ail) for n in (1, 2))
+    resources = " ".join(segment.text(3, n) for segment in (aig, ail) for n in (1, 2))
     for ais in (listed := message.all("AIS")) or [Segment("AIS")]:
         start = first_of(
             at(ais, 4), at(sch, 11, 4), at(message.first("TQ1"), 7), at(aig, 8), at(ail, 6)
@@ -413,7 +449,8 @@ def _appointments(
             "description": described,
             "referrer": name_in(message.first("PV1"), 8),
         }
-        own, service = numbers, at(ais, 3).text
+        own = numbers
+        service = at(ais, 3).text
         if not cancels and (numbers.of_appointment or listed[1:]):
             own = replace(numbers, service=service or described.text, side=side_in(described.text))
         yield _Request(

@@ -51,15 +51,15 @@ def service_digest(source: Source, numbers: OrderNumbers) -> str:
 def _digests(source: Source, *orders: OrderNumbers) -> list[bytes]:
     """The digests by which the node remembers orders that are not for imaging."""
     return [
-        bytes.fromhex(name_for(source, each.of_appointment, position, number))
-        for each in orders
-        for position, number in enumerate((each.placer, each.filler))
+        bytes.fromhex(name_for(source, order.of_appointment, position, number))
+        for order in orders
+        for position, number in enumerate((order.placer, order.filler))
         if number
     ]
 
 
 async def was_counted(store: PracticeStore, source: Source, numbers: OrderNumbers) -> bool:
-    return any([await store.was_handled(each) for each in _digests(source, numbers)])
+    return any([await store.was_handled(digest) for digest in _digests(source, numbers)])
 
 
 async def was_doubted(store: PracticeStore, source: Source, numbers: OrderNumbers) -> bool:
@@ -86,10 +86,11 @@ async def set_aside(
     Raises:
         Refusal: the whole message has to wait.
     """
-    store, source = node.practice_store, fields.source_of(message.first("MSH"))
+    store = node.practice_store
+    source = fields.source_of(message.first("MSH"))
 
     def part(orders: Sequence[OtherOrder], codes: Iterable[str]) -> RefusedMessage:
-        only = tuple(service_digest(source, each.numbers) for each in orders)
+        only = tuple(service_digest(source, order.numbers) for order in orders)
         departments = tuple(sorted({*codes} - {""}))
         # It differs from the name of a message that is being retried, which is removed afterwards.
         name = name_for(arrival.name, arrival.data, departments, only)
@@ -97,23 +98,26 @@ async def set_aside(
         whole = fields.as_waiting(message, name, node.patients.own_issuer, received_s)
         return replace(whole, departments=departments, only=only)
 
-    if doubtful := [each for each in others if each.purpose is Purpose.DOUBTFUL]:
-        waiting = part(doubtful, (each.department for each in doubtful))
+    if doubtful := [order for order in others if order.purpose is Purpose.DOUBTFUL]:
+        waiting = part(doubtful, (order.department for order in doubtful))
         await store.note_handled(*map(bytes.fromhex, waiting.only))
         refusal = doubtful[0].refusal()
         if not (has_imaging and await store.keep_refused(waiting, arrival.data, refusal)):
             raise refusal
 
-    table, kept = DepartmentStore(store), defaultdict[str, list[OtherOrder]](list)
-    counted = [each for each in others if each.purpose is not Purpose.DOUBTFUL]
-    for each in counted:
-        if each.purpose is Purpose.PRESUMED_OTHER:
-            kept[each.department].append(each)
-        elif each.intent is Intent.CANCEL and not (each.department or each.numbers.of_appointment):
-            for code in await table.codes_with(_digests(source, each.numbers)):
-                kept[code].append(each)
-    await table.count(source.application, {*kept, *(each.department for each in counted)} - {""})
+    table = DepartmentStore(store)
+    kept = defaultdict[str, list[OtherOrder]](list)
+    counted = [order for order in others if order.purpose is not Purpose.DOUBTFUL]
+    for order in counted:
+        if order.purpose is Purpose.PRESUMED_OTHER:
+            kept[order.department].append(order)
+        elif order.intent is Intent.CANCEL and not (
+            order.department or order.numbers.of_appointment
+        ):
+            for code in await table.codes_with(_digests(source, order.numbers)):
+                kept[code].append(order)
+    await table.count(source.application, {*kept, *(order.department for order in counted)} - {""})
     for code, orders in kept.items():
-        placed = (each.numbers for each in orders if each.intent is not Intent.CANCEL)
+        placed = (order.numbers for order in orders if order.intent is not Intent.CANCEL)
         await table.keep(code, part(orders, [code]), arrival.data, _digests(source, *placed))
-    await store.note_handled(*_digests(source, *(each.numbers for each in counted)))
+    await store.note_handled(*_digests(source, *(order.numbers for order in counted)))

@@ -28,11 +28,12 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
 
     Returns why the message needs no action; "" if it may have had an effect.
     """
-    event, own_issuer = fields.event_of(message), node.patients.own_issuer
+    event = fields.event_of(message)
+    own_issuer = node.patients.own_issuer
     if event.text in MOVES:
         for mrg in message.all("MRG"):
             named = fields.patients_of(mrg, own_issuer)
-            if any([await patient_changes.is_known(node, each.number) for each in named]):
+            if any([await patient_changes.is_known(node, patient.number) for patient in named]):
                 moved = LocalFault(
                     "A visit or an ID of a patient of this clinic was moved to another patient.",
                     "Check the studies and worklist entries of both. Then dismiss this message.",
@@ -42,19 +43,23 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
         return fields.ONLY_NEWS
     if not (groups := message.groups("PID")):
         raise fields.missing(Place("PID"))
-    changes, refusals = [], []
+    changes = []
+    refusals = []
     for group in groups:
         try:
             changes += _changes(message, group, own_issuer)
         except Refusal as refusal:
             refusals.append((refusal, fields.patients_of(group.first("PID"), own_issuer)))
     for refused, patients in refusals:  # an error in the data of a stranger needs no staff
-        is_known = any([await patient_changes.is_known(node, e.number) for e in patients])
+        is_known = any(
+            [await patient_changes.is_known(node, patient.number) for patient in patients]
+        )
         if is_known or event.text not in UPDATES:
             raise refused
-    store, is_applied = node.practice_store, False
+    store = node.practice_store
+    is_applied = False
     sent_s = fields.sent_s(message.first("MSH"), arrival.received_s or store.now_s())
-    changes = [replace(each, sent_s=sent_s) for each in changes]
+    changes = [replace(change, sent_s=sent_s) for change in changes]
     for change in changes if event.text not in UPDATES else ():
         if fault := await _conflict(node, change):
             raise Refusal(groups[0].first("PID").at(3), Code.DUPLICATE_KEY_IDENTIFIER, fault)
@@ -77,10 +82,12 @@ async def apply_patients(node: NodeService, message: Message, arrival: fields.Ar
 
 async def _conflict(node: NodeService, change: PatientChange) -> LocalFault | None:
     """Why a new Patient ID could give one person's entries to another; None if it cannot."""
-    store, old, new = node.practice_store, change.old.number, change.patient(change.old).number
+    store = node.practice_store
+    old = change.old.number
+    new = change.patient(change.old).number
     if (
         await store.was_given(old, change.sent_s)
-        and old not in await store.later_ids(change.source, new, change.sent_s)  # taken back
+        and old not in await store.later_ids(change.source, new, change.sent_s)  # not undone
         and await patient_changes.is_known(node, old)
     ):
         return LocalFault(
@@ -103,8 +110,11 @@ async def _conflict(node: NodeService, change: PatientChange) -> LocalFault | No
 
 def _changes(message: Message, group: Message, own_issuer: str) -> list[PatientChange]:
     """The change of one patient, also under the ID that 0.4.0 chose, if that is another."""
-    pid, event, values = group.first("PID"), fields.event_of(message).text, {}
-    source, now = fields.source_of(message.first("MSH")), datetime.now(UTC).astimezone()
+    pid = group.first("PID")
+    event = fields.event_of(message).text
+    values = {}
+    source = fields.source_of(message.first("MSH"))
+    now = datetime.now(UTC).astimezone()
     for name, (text, place) in fields.patient_values(
         pid, fields.patient_of(pid, own_issuer)
     ).items():
@@ -116,13 +126,14 @@ def _changes(message: Message, group: Message, own_issuer: str) -> list[PatientC
         raise fields.missing(group.first("MRG").at(1))
     is_pregnant = order_attributes.patient_attributes(group).get("PregnancyStatus")
     allergies = [
-        each for name in ("AL1", "IAM") for each in order_attributes.allergies_in(group, name)
+        allergy for name in ("AL1", "IAM") for allergy in order_attributes.allergies_in(group, name)
     ]
     warnings = Identifiers(
         attributes={"PregnancyStatus": 3} if is_pregnant else {}, allergies=allergies
     )
     changes = [
-        PatientChange(source, each, values, event in MERGES, warnings) for each in (old, *former)
+        PatientChange(source, patient, values, event in MERGES, warnings)
+        for patient in (old, *former)
     ]
     if event in UPDATES and former:  # only a merge or a new ID changes the ID of an entry
         changes[1] = replace(

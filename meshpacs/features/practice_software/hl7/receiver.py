@@ -76,7 +76,8 @@ class Receiver:
     """Handles the messages of all connections, one at a time."""
 
     def __init__(self, node: NodeService, reports: Reports) -> None:
-        self._node, self._store = node, node.practice_store
+        self._node = node
+        self._store = node.practice_store
         self._appliers = {
             "orders": partial(apply_orders, node),
             "patients": partial(apply_patients, node),
@@ -87,7 +88,9 @@ class Receiver:
 
     async def answer(self, frame: Frame, host: str) -> bytes | None:
         """Apply or refuse a message, and return its ACK; None if the message is itself an ACK."""
-        message, refusal, unused = Message(), None, ""
+        message = Message()
+        refusal = None
+        unused = ""
         data = frame.data if frame.is_whole else frame.data + CUT
         async with self._one:
             try:
@@ -119,21 +122,21 @@ class Receiver:
         subject, _ = TYPES.get(message.first("MSH").text(9), ("", ()))
         number = fields.patient_of(message.first("PID"), self._node.patients.own_issuer).number
         if subject == "orders":
-            waiting = [each for each in await self._store.refused() if NO_SUCH_ORDER in each.reason]
+            waiting = [row for row in await self._store.refused() if NO_SUCH_ORDER in row.reason]
         elif subject == "reports" and await self._store.ended(number):
             waiting = await self.refused_reports()
         else:
             return
         source = fields.source_of(message.first("MSH"))
         numbers = {number, *await self._store.later_ids(source, number)} if waiting else set()
-        for each in await messages_about(self._store, waiting, numbers):
+        for refused in await messages_about(self._store, waiting, numbers):
             with suppress(LocalFault):  # it goes on waiting
-                await self._store.retry(each.name)
+                await self._store.retry(refused.name)
 
     async def refused_reports(self) -> list[RefusedMessage]:
         """The waiting ORU and MDM messages, with one that is just being refused."""
         async with self._one:
-            return [e for e in await self._store.refused() if e.is_report]
+            return [message for message in await self._store.refused() if message.is_report]
 
     async def _retry(self, refused: RefusedMessage, data: bytes, study_uid: str) -> None:
         arrival = Arrival(
@@ -157,14 +160,17 @@ class Receiver:
         Some senders give a repetition a new time, and some use one control ID for many messages. So
         the time counts only for a control ID that has come with different contents.
         """
-        header, known = message.first("MSH"), self._store.was_handled
+        header = message.first("MSH")
+        known = self._store.was_handled
         other = OTHER_TYPES & {header.text(9), fields.kind_of(message)}
         if other and not message.all("MSH")[1:]:
             self._store.ignored[min(other)] += 1
             return fields.NOT_FOR_IMAGING
         _check_structure(message)
         sender = fields.source_of(header), header.text(10), *arrival.only
-        body = name_for(header.repetitions(9), [str(each.fields) for each in message.segments[1:]])
+        body = name_for(
+            header.repetitions(9), [str(segment.fields) for segment in message.segments[1:]]
+        )
         control_id, reused, content, exact = (
             bytes.fromhex(name_for(sender, *parts))
             for parts in ((), ("reused",), (body,), (body, header.text(7)))
@@ -183,7 +189,8 @@ class Receiver:
     async def _keep(self, data: bytes, message: Message, refusal: Refusal) -> Refusal:
         """Keep a refused message for staff. Returns the refusal, which says so if that failed."""
         with logged("hl7_refusal_not_kept"):
-            own_issuer, now_s = self._node.patients.own_issuer, self._store.now_s()
+            own_issuer = self._node.patients.own_issuer
+            now_s = self._store.now_s()
             waiting = fields.as_waiting(message, name_for(data), own_issuer, now_s)
             waiting = await self._described(waiting, message, refusal)
             if await self._store.keep_refused(waiting, data, refusal):
@@ -202,16 +209,17 @@ class Receiver:
             isinstance(refusal, NoStudy) or refusal.code is Code.UNKNOWN_KEY_IDENTIFIER
         ):
             triage = await triage_for(self._node, message)
-            for each in read_reports(message, "", triage, self._store.now_s()):
-                number = each.numbers.accession or each.numbers.filler or each.numbers.placer
+            for report in read_reports(message, "", triage, self._store.now_s()):
+                number = report.numbers.accession or report.numbers.filler or report.numbers.placer
                 return replace(
-                    waiting, status=each.version.status, summary=each.summary, accession=number
+                    waiting, status=report.version.status, summary=report.summary, accession=number
                 )
         return waiting
 
 
 def _check_structure(message: Message) -> None:
-    header, event = message.first("MSH"), fields.event_of(message)
+    header = message.first("MSH")
+    event = fields.event_of(message)
     if header.text(9) not in TYPES:
         raise fields.unsupported(at(header, 9), ", ".join(TYPES), Code.UNSUPPORTED_MESSAGE_TYPE)
     _, events = TYPES[header.text(9)]
@@ -232,12 +240,14 @@ def _check_structure(message: Message) -> None:
     most |= {"MSH": 1, "SCH": 1, "OBX": limits.MAX_HL7_OBSERVATIONS}
     most |= {} if header.text(9) in ("ADT", "ORU") else {"PID": 1}
     text_bytes = 0
-    for each in message.segments:
-        text_bytes += 0 if (each.name, each.text(2)) == ("OBX", "ED") else len(str(each.fields))
+    for segment in message.segments:
+        text_bytes += (
+            0 if (segment.name, segment.text(2)) == ("OBX", "ED") else len(str(segment.fields))
+        )
         if text_bytes > limits.MAX_HL7_TEXT_BYTES:
-            raise codec.too_much_text(each.at())
-        if each.sequence > most.get(each.name, each.sequence):
-            raise fields.too_many(each.at(), most[each.name])
+            raise codec.too_much_text(segment.at())
+        if segment.sequence > most.get(segment.name, segment.sequence):
+            raise fields.too_many(segment.at(), most[segment.name])
 
 
 def _acknowledgement(
@@ -251,7 +261,8 @@ def _acknowledgement(
     """
     mode = "C" if header.text(15) in ON_SUCCESS and header.text(16) not in ON_SUCCESS else "A"
     version = header.text(12) if VERSIONS.fullmatch(header.text(12)) else "2.5.1"
-    charset, control_id = header.text(18) or default_charset, at(header, 10).text
+    charset = header.text(18) or default_charset
+    control_id = at(header, 10).text
     try:
         codec_of(charset)
     except LocalFault:
@@ -260,7 +271,9 @@ def _acknowledgement(
     if unused and version >= "2.5":
         segments.append(("ERR", {3: ("0", "Message accepted", "HL70357"), 4: "I", 8: unused}))
     if refusal:
-        place, code, text = refusal.place, refusal.code, str(refusal)
+        place = refusal.place
+        code = refusal.code
+        text = str(refusal)
         brief = textwrap.shorten(text[:250], 80, placeholder=" ...")
         location = place.segment, str(place.sequence), str(place.field or "")
         condition = str(code), code.name.replace("_", " ").capitalize(), "HL70357"

@@ -10,7 +10,9 @@ from meshpacs.features.practice_software.hl7.codec import Code, Message, Place, 
 from meshpacs.features.practice_software.hl7.fields import Found, at, first_of
 from meshpacs.features.reports.views import ReportStatus
 
-ADDENDA, EDITS, REPLACEMENTS = ("T05", "T06"), ("T07", "T08"), ("T09", "T10")
+ADDENDA = ("T05", "T06")
+EDITS = ("T07", "T08")
+REPLACEMENTS = ("T09", "T10")
 OBSOLETE = "OB"
 """The availability (HL7 table 0273) of a document that is replaced, or is going to be."""
 
@@ -56,7 +58,7 @@ def parts_of(patient: Message) -> Iterator[tuple[Message, Message]]:
     for part in map(Message, parts):
         combined.append(part)
         if part.first("ORC").text(1).upper() != "CN" or part.first("OBX"):
-            yield from ((each, part) for each in combined)
+            yield from ((group, part) for group in combined)
             combined = []
     if combined:
         raise fields.missing(Place("OBX"))
@@ -64,15 +66,16 @@ def parts_of(patient: Message) -> Iterator[tuple[Message, Message]]:
 
 def status_of(part: Message, event: str) -> tuple[ReportStatus, bool]:
     """The status of a report, and whether it is an addendum. It is only as final as its lines."""
-    txa, observed = part.first("TXA"), [*filter(_is_content, part.all("OBX"))]
+    txa = part.first("TXA")
+    observed = [*filter(_is_content, part.all("OBX"))]
     orc = part.first("ORC")
-    state = first_of(at(txa, 17), at(part.first("OBR"), 25), *(at(each, 11) for each in observed))
+    state = first_of(at(txa, 17), at(part.first("OBR"), 25), *(at(obx, 11) for obx in observed))
     if not state.text:  # the order's state is the last hint
         is_cancelled = {orc.text(1).upper(), orc.text(5).upper()} & {"CA", "OC"}
         hint = "X" if is_cancelled else orc.text(5).upper()
         state = Found(hint if hint in STATES else "", orc.at(5))
     # O only describes the order.
-    lines = [STATES.get(each.text(11).upper()) for each in observed if each.text(11) != "O"]
+    lines = [STATES.get(obx.text(11).upper()) for obx in observed if obx.text(11) != "O"]
     is_addendum = event in ADDENDA or state.text.upper() in ADDENDUM_STATES
     is_ended = event == CANCELLATION or txa.text(19).upper() in ("CA", OBSOLETE)
     if is_ended or {*lines} == {ReportStatus.WITHDRAWN}:
@@ -83,7 +86,7 @@ def status_of(part: Message, event: str) -> tuple[ReportStatus, bool]:
         return status, False
     if ReportStatus.PRELIMINARY in (status, *lines):
         return ReportStatus.PRELIMINARY, is_addendum
-    is_changed = any(each.text(11).upper() in ("C", "D", "W") for each in observed)
+    is_changed = any(obx.text(11).upper() in ("C", "D", "W") for obx in observed)
     is_corrected = (
         is_changed or status is ReportStatus.CORRECTED or event in (*EDITS, *REPLACEMENTS)
     )
@@ -95,17 +98,20 @@ def status_of(part: Message, event: str) -> tuple[ReportStatus, bool]:
 
 def quoted_in(withdrawal: Message) -> str:
     """The text that a withdrawal repeats."""
-    observed = (e for e in withdrawal.all("OBX") if _is_content(e) and e.text(2) in TEXTS)
-    return "\n".join(line for each in observed for line in each.repetitions(5)).strip()
+    observed = (obx for obx in withdrawal.all("OBX") if _is_content(obx) and obx.text(2) in TEXTS)
+    return "\n".join(line for obx in observed for line in obx.repetitions(5)).strip()
 
 
 def contents_of(part: Message) -> list[tuple[Place, str | bytes]]:
     """The PDF documents of a report, and its text; none if the message has only its status."""
     lines: list[str] = []
-    heading, observed = "", [each for each in part.all("OBX") if _is_valid(each)]
-    contents: list[tuple[Place, str | bytes]] = [*_pdfs(e for e in observed if e.text(2) == "ED")]
-    observed = [each for each in observed if each.text(2) != "ED"]
-    has_sections = len({each.text(3, 2) for each in observed}) > 1
+    heading = ""
+    observed = [obx for obx in part.all("OBX") if _is_valid(obx)]
+    contents: list[tuple[Place, str | bytes]] = [
+        *_pdfs(obx for obx in observed if obx.text(2) == "ED")
+    ]
+    observed = [obx for obx in observed if obx.text(2) != "ED"]
+    has_sections = len({obx.text(3, 2) for obx in observed}) > 1
     for obx in observed:
         kind = obx.text(2)
         if (has_sections or kind not in TEXTS) and heading != (heading := obx.text(3, 2)):
@@ -135,7 +141,11 @@ def _pdfs(observed: Iterable[Segment]) -> Iterator[tuple[Place, bytes]]:
     for obx in observed:
         piece = obx.syntax.unescaped(obx.raw(5, 5) or obx.raw(5, 4) or obx.raw(5))
         piece = piece.translate(NO_SPACES)
-        kinds = {(e.text(3), e.text(5, 3)) for e in (obx, documents[-1][0])} if documents else ()
+        kinds = (
+            {(segment.text(3), segment.text(5, 3)) for segment in (obx, documents[-1][0])}
+            if documents
+            else ()
+        )
         if len(kinds) != 1 or piece.startswith(PDF_STARTS):
             if len(documents) >= limits.MAX_HL7_GROUPS:
                 raise fields.too_many(obx.at(), limits.MAX_HL7_GROUPS)
@@ -146,10 +156,12 @@ def _pdfs(observed: Iterable[Segment]) -> Iterator[tuple[Place, bytes]]:
 
 def _pdf(obx: Segment, pieces: list[str]) -> bytes:
     is_hex = obx.text(5, 4).casefold() == "hex"
-    if any(len(each) % 4 for each in pieces):  # otherwise each may have its own padding
+    if any(len(piece) % 4 for piece in pieces):  # otherwise each may have its own padding
         pieces = ["".join(pieces)]
     try:
-        data = b"".join(bytes.fromhex(e) if is_hex else b64decode(e, validate=True) for e in pieces)
+        data = b"".join(
+            bytes.fromhex(piece) if is_hex else b64decode(piece, validate=True) for piece in pieces
+        )
     except ValueError:
         data = b""
     if b"%PDF-" not in data[:1024] or b"%%EOF" not in data[-2048:]:

@@ -52,39 +52,46 @@ async def apply_reports(
 
     Returns why the message needs no action; "" if it has had an effect.
     """
-    store, triage = node.practice_store, await triage_for(node, message)
+    store = node.practice_store
+    triage = await triage_for(node, message)
     received_s = arrival.received_s or store.now_s()
     sent = [*read_reports(message, node.patients.own_issuer, triage, received_s)]
-    if arrival.study_uid and any(each.contents != sent[0].contents for each in sent):
+    if arrival.study_uid and any(report.contents != sent[0].contents for report in sent):
         fault = LocalFault("The message has several reports.", "Have them sent one by one.")
         raise Refusal(sent[-1].place, Code.UNKNOWN_KEY_IDENTIFIER, fault)
-    outcomes, found = [], []
+    outcomes = []
+    found = []
     source = fields.source_of(message.first("MSH"))
-    for each in sent:
-        later = await store.later_ids(source, each.patients[0].number)
-        patients = *each.patients, *(replace(each.patients[0], number=e) for e in later)
-        placed = await _place(node, reports, replace(each, patients=patients), arrival)
+    for report in sent:
+        later = await store.later_ids(source, report.patients[0].number)
+        patients = (
+            *report.patients,
+            *(replace(report.patients[0], number=number) for number in later),
+        )
+        placed = await _place(node, reports, replace(report, patients=patients), arrival)
         if isinstance(placed, _NoAction):
             outcomes.append(placed.reason)
         else:
-            found.append((each, placed))
+            found.append((report, placed))
     stored: dict[str, object] = {}
-    for each, target in found:
+    for report, target in found:
         study_uid = target.study.uid
-        if not each.withdraws and (study_uid, each.contents) in stored.values():
+        if not report.withdraws and (study_uid, report.contents) in stored.values():
             continue  # one report about several examinations in this study
-        is_corrected = each.version.status is ReportStatus.CORRECTED and target.study.is_alone
+        is_corrected = report.version.status is ReportStatus.CORRECTED and target.study.is_alone
         lineage = Lineage(
-            parent=each.document_uid(study_uid, of_parent=True),
-            is_revision=bool(arrival.study_uid) if each.withdraws else each.is_edit or is_corrected,
+            parent=report.document_uid(study_uid, of_parent=True),
+            is_revision=bool(arrival.study_uid)
+            if report.withdraws
+            else report.is_edit or is_corrected,
             beside=stored,
-            has_number=bool(each.document),
+            has_number=bool(report.document),
             is_outdated=target.is_outdated,
-            quoted=each.quoted,
+            quoted=report.quoted,
             has_waited=arrival.received_s is not None,
         )
-        outcomes.append(await _store(node, reports, each, study_uid, lineage, stored))
-    if all(each == fields.NOT_FOR_IMAGING for each in outcomes):
+        outcomes.append(await _store(node, reports, report, study_uid, lineage, stored))
+    if all(outcome == fields.NOT_FOR_IMAGING for outcome in outcomes):
         await DepartmentStore(store).count(source.application, fields.departments_in(message))
         return fields.NOT_FOR_IMAGING
     return "" if "" in outcomes else outcomes[0]
@@ -98,25 +105,33 @@ async def _place(
     A withdrawal is remembered, as its report may still come, or be waiting. Without a document
     number it covers only its own study, since the other knee's report may have the same numbers.
     """
-    store, number, chosen = node.practice_store, report.patients[0].number, arrival.study_uid
-    known = [e for each in patient_ids(node, report) for e in await store.ended(each)]
-    ends = [e for e in known if report.is_ended_by(e, has_waited=arrival.received_s is not None)]
+    store = node.practice_store
+    number = report.patients[0].number
+    chosen = arrival.study_uid
+    known = [end for number in patient_ids(node, report) for end in await store.ended(number)]
+    ends = [
+        end for end in known if report.is_ended_by(end, has_waited=arrival.received_s is not None)
+    ]
     try:
         certain = await study_of(node, report, chosen)
     except NoStudy as fault:
         if report.document or not isinstance(fault, SeveralStudies):
             if report.withdraws:
                 await store.note_ended(number, report.ending(report.document))
-            elif any(each.is_withdrawn for each in ends):
+            elif any(end.is_withdrawn for end in ends):
                 return _NoAction(ENDED)
         return _NoAction(await _without_study(node, reports, report, fault))
     study_uid = certain.uid
     study = name_for(study_uid)
-    ends = [e for e in ends if e.study == study or not (e.study or (chosen and not e.names[0]))]
+    ends = [
+        end
+        for end in ends
+        if end.study == study or not (end.study or (chosen and not end.names[0]))
+    ]
     if report.withdraws:
         ending = replace(report.ending(report.document), study="" if report.document else study)
         await store.note_ended(number, ending)
-    elif any(each.is_withdrawn for each in ends):
+    elif any(end.is_withdrawn for end in ends):
         return _NoAction(ENDED)
     other = await store.noted_study(report.ended_document)
     is_elsewhere = other not in ("", study_uid) and await _has_valid(reports, report, other)
@@ -132,7 +147,7 @@ async def _place(
 async def _has_valid(reports: Reports, report: SentReport, study_uid: str) -> bool:
     """Whether a study has a valid version of the document that a report replaces or withdraws."""
     uid = report.document_uid(study_uid, of_parent=bool(report.parent))
-    stored = [e for e in await reports.stored(study_uid) if e.document_uid == uid]
+    stored = [view for view in await reports.stored(study_uid) if view.document_uid == uid]
     return any(map(is_current, stored))
 
 
@@ -168,8 +183,8 @@ async def _store(
     """Store a report, and note its UIDs in `stored`. Returns why nothing was stored, or ""."""
     version = replace(report.version, document_uid=report.document_uid(study_uid))
     before = await reports.stored(study_uid)
-    own = [each for each in before if each.document_uid == version.document_uid]
-    if report.is_obsolete and own and all(each.is_replaced for each in own):
+    own = [view for view in before if view.document_uid == version.document_uid]
+    if report.is_obsolete and own and all(view.is_replaced for view in own):
         return fields.ONLY_NEWS
     contents = report.contents or _finalized(report, version, before)
     uids = []
@@ -185,7 +200,7 @@ async def _store(
         )
     if not report.withdraws:
         return "" if any(uids) else ENDED if uids else fields.ONLY_NEWS
-    if withdrawn := [each.uid for each in await reports.stored(study_uid) if each.is_withdrawn]:
+    if withdrawn := [view.uid for view in await reports.stored(study_uid) if view.is_withdrawn]:
         reason = EraseReason.FAULTY
         await node.erasures.erase(
             study_uid, reason, instances=withdrawn, rejected=True, confirmed=True
@@ -199,17 +214,19 @@ def _finalized(
     """The preliminary text that a message without content declares final (OBX-11 U, MDM^T03)."""
     if not version.status.is_final:
         return []
-    drafts = [each for each in stored if each.status is ReportStatus.PRELIMINARY]
+    drafts = [view for view in stored if view.status is ReportStatus.PRELIMINARY]
     drafts = [
-        e for e in drafts if e.document_uid in ("", version.document_uid) and not e.is_replaced
+        draft
+        for draft in drafts
+        if draft.document_uid in ("", version.document_uid) and not draft.is_replaced
     ]
     if (
-        any(each.is_pdf for each in drafts)
+        any(draft.is_pdf for draft in drafts)
         or (drafts and not report.confirms)
         or not (drafts or report.document)
     ):
         raise fields.missing(Place("OBX", 5))
-    return [(report.place, each.text) for each in drafts[-1:]]
+    return [(report.place, draft.text) for draft in drafts[-1:]]
 
 
 async def _is_filed(
@@ -222,7 +239,11 @@ async def _is_filed(
     studies = await studies_of_patient(node, withdrawal)
     noted = await node.practice_store.noted_study(withdrawal.document)
     for uid in sorted({*named, noted, *map(study_uid_of, studies)} - {""}):
-        stored = [e for e in await reports.stored(uid) if e.status is not ReportStatus.WITHDRAWN]
-        if any(each.document_uid == withdrawal.document_uid(uid) for each in stored):
+        stored = [
+            report
+            for report in await reports.stored(uid)
+            if report.status is not ReportStatus.WITHDRAWN
+        ]
+        if any(report.document_uid == withdrawal.document_uid(uid) for report in stored):
             return True
     return False

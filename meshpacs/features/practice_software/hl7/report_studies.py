@@ -56,7 +56,8 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> Certai
     Raises:
         NoStudy: there is none, or there are several.
     """
-    store, patient_id = node.practice_store, report.patients[0].number
+    store = node.practice_store
+    patient_id = report.patients[0].number
     missing = LocalFault("It is required, but missing.")
     if not patient_id:
         raise NoStudy(report.of_patient, Code.REQUIRED_FIELD_MISSING, missing)
@@ -115,15 +116,16 @@ async def _candidates(node: NodeService, report: SentReport, clues: Clues) -> li
         uids.update(map(study_uid_of, await own_studies_with(node, ACCESSION, accession)))
     found = []
     for uid in sorted(uids):
-        people = await own_studies_with(node, STUDY_INSTANCE_UID, uid)  # there may be two
+        people = await own_studies_with(node, STUDY_INSTANCE_UID, uid)  # a match per patient
         if not people:
             continue
         record = people[0].record
-        accession, patient_id = stripped_text(record, ACCESSION), stripped_text(record, PATIENT_ID)
+        accession = stripped_text(record, ACCESSION)
+        patient_id = stripped_text(record, PATIENT_ID)
         is_old = bool(clues.orders) and await is_imported_before(node.context, record, clues.orders)
         are_of_patient = [
-            await is_of_patient(node, report.patients, each, withdraws=report.withdraws)
-            for each in people
+            await is_of_patient(node, report.patients, person, withdraws=report.withdraws)
+            for person in people
         ]
         candidate = Candidate(
             uid=uid,
@@ -141,22 +143,27 @@ async def _candidates(node: NodeService, report: SentReport, clues: Clues) -> li
 async def studies_of_patient(node: NodeService, report: SentReport) -> list[Match]:
     """This clinic's studies with any Patient ID of a report's patient."""
     numbers = patient_ids(node, report)
-    return [e for number in numbers for e in await own_studies_with(node, PATIENT_ID, number)]
+    return [
+        study for number in numbers for study in await own_studies_with(node, PATIENT_ID, number)
+    ]
 
 
 def patient_ids(node: NodeService, report: SentReport) -> list[str]:
     """All Patient IDs of a report's patient."""
     patients = {*report.patients, *map(node.decisions.identities.latest, report.patients)}
-    numbers = {e.number for each in patients for e in node.decisions.known_as(each)}
-    for each in filter(is_unidentified, report.patients):  # the order's numbers tell who it was
-        numbers |= {later.number for later in node.decisions.identities.later_ids(each.number)}
+    numbers = {alias.number for patient in patients for alias in node.decisions.known_as(patient)}
+    for patient in filter(is_unidentified, report.patients):  # the order's numbers tell who it was
+        numbers |= {later.number for later in node.decisions.identities.later_ids(patient.number)}
     return sorted(numbers)
 
 
 async def orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]:
     """The patient's orders that a report names, and those that share their accession numbers."""
-    store, sent = node.practice_store, report.numbers
-    orders = [e for number in patient_ids(node, report) for e in await store.orders_of(number)]
+    store = node.practice_store
+    sent = report.numbers
+    orders = [
+        order for number in patient_ids(node, report) for order in await store.orders_of(number)
+    ]
     return examinations.related(sent, orders)
 
 
@@ -166,12 +173,12 @@ async def is_of_patient(
     """Whether a report's `patients` include a study's, perhaps under a linked or former ID."""
     present = patient_in(study.record)
     announced = node.decisions.identities.former(present)
-    people = [present, *(each for each in announced if each.number != present.number)]
+    people = [present, *(patient for patient in announced if patient.number != present.number)]
     if withdraws:  # a report stays with a corrected study, and its sender does not know that
         people += await former_patients(node.context, study.record)
     return any(
         may_file(sent=sent, stored=stored, own_issuer=node.patients.own_issuer)
-        for each in people
-        for stored in node.decisions.known_as(each)
+        for person in people
+        for stored in node.decisions.known_as(person)
         for sent in patients
     )

@@ -49,12 +49,15 @@ def result_message(result: Result, config: Config, now: datetime) -> bytes:
             charset=charset,
         )
 
-    wanted, whole = build(order.repeated("charset", UTF_8)), build(UTF_8)
+    wanted = build(order.repeated("charset", UTF_8))
+    whole = build(UTF_8)
     return wanted if wanted.count(b"?") == whole.count(b"?") else whole
 
 
 def _segments(result: Result, accession_field: int) -> Iterator[codec.Fields]:
-    patient, order, reports = result.patient, result.order, result.reports
+    patient = result.patient
+    order = result.order
+    reports = result.reports
     placer = (
         (order.numbers.placer, order.repeated("placer_namespace")) if order.numbers.placer else ""
     )
@@ -73,7 +76,7 @@ def _segments(result: Result, accession_field: int) -> Iterator[codec.Fields]:
         ("RP", LINK, result.link, "F"),
         ("ST", STUDY, result.study_uid, "F"),
     ]
-    observations = [each for each in observations if each[2]]
+    observations = [observation for observation in observations if observation[2]]
     if result.withdraws is not None:  # table 0085: the original was wrong, as for another patient
         request[25] = "C"
         observations = [
@@ -129,7 +132,7 @@ async def send_message(context: NodeContext, result: Result, begin: Begin) -> bo
                 await stream.send_all(framed(message))
                 frames = FrameReader()
                 async for chunk in stream:
-                    if any(_accepts(each.data, result.id) for each in frames.feed(bytes(chunk))):
+                    if any(_accepts(frame.data, result.id) for frame in frames.feed(bytes(chunk))):
                         return True
     except (OSError, UnicodeError):  # the latter for an invalid host name
         cause = phrase("no connection")
@@ -143,7 +146,8 @@ async def send_message(context: NodeContext, result: Result, begin: Begin) -> bo
 
 
 def _tls_context(context: NodeContext) -> ssl.SSLContext:
-    home, authority = context.home, context.config.config.hl7_send_ca
+    home = context.home
+    authority = context.config.config.hl7_send_ca
     tls = client_context(authority and str(home.folder / authority), "hl7.send_ca")
     if home.tls_key.exists():  # some receivers identify their clients
         tls.load_cert_chain(home.tls_chain, home.tls_key, password="")
@@ -154,8 +158,10 @@ def _accepts(data: bytes, control_id: str) -> bool:
     """Whether a frame acknowledges the message. Raises `ResultRefused` if it is negative."""
     try:
         answer = codec.parse_leniently(data)
-        msa, err = answer.first("MSA"), answer.first("ERR")
-        code, about = msa.text(1).upper(), msa.text(2)
+        msa = answer.first("MSA")
+        err = answer.first("ERR")
+        code = msa.text(1).upper()
+        about = msa.text(2)
         text = msa.text(3) or err.text(8) or err.text(3, 2) or err.text(1, 4, 2)
     except LocalFault:
         return False

@@ -71,7 +71,8 @@ class SentReport(Frozen):
     @property
     def summary(self) -> str:
         """Its numbers and service, and the beginning of its text."""
-        sent, texts = self.numbers, (each for _, each in self.contents if isinstance(each, str))
+        sent = self.numbers
+        texts = (content for _, content in self.contents if isinstance(content, str))
         parts = sent.placer, sent.filler, sent.accession, sent.service, sent.side
         text = " · ".join(filter(None, (*dict.fromkeys(parts), self.quoted or next(texts, ""))))
         return " ".join(text[: 2 * SUMMARY_CHARACTERS].split())[:SUMMARY_CHARACTERS]
@@ -98,7 +99,7 @@ class SentReport(Frozen):
             else "report"
         )
         details = sent.step, sent.service, sent.side, kind
-        digests = ([each and name_for(each) for each in some] for some in (names, details))
+        digests = ([name and name_for(name) for name in some] for some in (names, details))
         times = self.version.signed_us, self.version.sent_us
         return EndedReport(next(digests), next(digests), *times, self.withdraws)
 
@@ -116,17 +117,18 @@ def read_reports(
     message: Message, own_issuer: str, triage: Triage, received_s: float
 ) -> Iterator[SentReport]:
     """The reports of a message. Raises `Refusal`."""
-    header, event = message.first("MSH"), fields.event_of(message).text
-    source, sent_us = fields.source_of(header), round(fields.sent_s(header, received_s) * SECOND)
+    header = message.first("MSH")
+    event = fields.event_of(message).text
+    source = fields.source_of(header)
+    sent_us = round(fields.sent_s(header, received_s) * SECOND)
     for group in message.groups("PID") or [message]:
         pid = group.first("PID")
         for part, observed in [(group, group)] if header.text(9) == "MDM" else parts_of(group):
-            txa, is_other = part.first("TXA"), triage.is_other_result(observed)
+            txa = part.first("TXA")
+            is_other = triage.is_other_result(observed)
             try:
-                (version, is_dated), contents = (
-                    _version(observed, header, event, sent_us),
-                    contents_of(observed),
-                )
+                version, is_dated = _version(observed, header, event, sent_us)
+                contents = contents_of(observed)
             except Refusal:
                 if is_other:
                     continue
@@ -154,7 +156,7 @@ def read_reports(
                 quoted=quoted_in(observed) if version.status is ReportStatus.WITHDRAWN else "",
                 is_obsolete=txa.text(19).upper() == OBSOLETE,
                 is_edit=event in (*EDITS, *REPLACEMENTS),
-                confirms=event == "T03" or any(e.text(11) == "U" for e in observed.all("OBX")),
+                confirms=event == "T03" or any(obx.text(11) == "U" for obx in observed.all("OBX")),
                 is_other=is_other,
             )
 
@@ -163,7 +165,8 @@ def _version(
     part: Message, header: Segment, event: str, sent_us: Micros
 ) -> tuple[ReportView, bool]:
     """A report's status, signer and times, and whether it has a time besides its message's."""
-    obr, txa = part.first("OBR"), part.first("TXA")
+    obr = part.first("OBR")
+    txa = part.first("TXA")
     status, is_addendum = status_of(part, event)
     signed = fields.moment_of(
         first_of(at(txa, 22, 15), at(obr, 22), at(txa, 8), at(txa, 4)), header
@@ -179,7 +182,9 @@ def _version(
 
 def _numbers(part: Message, accession_field: str) -> tuple[OrderNumbers, Place]:
     """The values by which a report names its examination, and the place of the most certain."""
-    obr, txa, study = part.first("OBR"), part.first("TXA"), fields.study_in(part)
+    obr = part.first("OBR")
+    txa = part.first("TXA")
+    study = fields.study_in(part)
     numbers, place = fields.numbers_in(part.first("ORC"), obr, part.first("IPC"), accession_field)
     if txa and not (numbers.placer or numbers.filler):
         numbers = replace(numbers, placer=at(txa, 14).text, filler=at(txa, 15).text)

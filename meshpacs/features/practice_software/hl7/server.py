@@ -42,7 +42,7 @@ def is_listed(host: str, hosts: Sequence[str]) -> bool:
         address = ip_address(host.partition("%")[0])
     except ValueError:
         return False
-    return any(address in ip_network(each, strict=False) for each in hosts)
+    return any(address in ip_network(network, strict=False) for network in hosts)
 
 
 class Hl7Server:
@@ -57,7 +57,9 @@ class Hl7Server:
         trim: Callable[[], object] = lambda: None,
     ) -> None:
         """`trim` returns free memory to the system. Each large message leaves a lot of it."""
-        self._node, self._credentials, self._trim = node, credentials, trim
+        self._node = node
+        self._credentials = credentials
+        self._trim = trim
         self._receiver = Receiver(node, reports)
         self._senders = senders
         self._limiter = ConnectionLimiter(limits.MAX_HL7_CONNECTIONS, limits.MAX_HL7_CONNECTIONS)
@@ -76,7 +78,8 @@ class Hl7Server:
         Raises:
             LocalFault: an address cannot be bound; the error names it.
         """
-        config, bound = self._node.context.config.config, {}
+        config = self._node.context.config.config
+        bound = {}
         async with trio.open_nursery() as nursery:
             for name, key, addresses in (
                 ("hl7", "hl7.listen", config.hl7_listen),
@@ -86,7 +89,9 @@ class Hl7Server:
                     serve = partial(self._serve, with_tls=name == "hl7_tls")
                     accept = partial(self._limiter.accept, connections=nursery)
                     await nursery.start(accept, listeners, serve)
-                    bound[name] = [write_address(*e.socket.getsockname()[:2]) for e in listeners]
+                    bound[name] = [
+                        write_address(*listener.socket.getsockname()[:2]) for listener in listeners
+                    ]
             early = EarlyReports(self._node, self._receiver)
             await nursery.start(self._node.context.workers.run, early.worker)
             task_status.started(bound)
@@ -129,7 +134,9 @@ class Hl7Server:
     async def _converse(
         self, transport: TcpTransport, host: str, note_use: Callable[[], None]
     ) -> None:
-        reader, buffer, is_mllp = FrameReader(), memoryview(bytearray(64 * 1024)), False
+        reader = FrameReader()
+        buffer = memoryview(bytearray(64 * 1024))
+        is_mllp = False
         is_large = False
         with trio.CancelScope() as silence, ExitStack() as turn:
             while (size := await transport.recv_into(buffer)) and self._admits(host):
@@ -148,7 +155,8 @@ class Hl7Server:
                     silence.relative_deadline = SILENCE_S
                     while unsent:
                         unsent = unsent[await transport.send(unsent) :]
-                was_large, is_large = is_large, reader.size > LARGE_BYTES
+                was_large = is_large
+                is_large = reader.size > LARGE_BYTES
                 if not is_large:
                     turn.close()
                 elif not was_large:

@@ -126,7 +126,8 @@ class Triage(Frozen, kw_only=True):
 
     def purpose_of(self, orc: Segment, part: Message) -> Purpose:
         """The purpose of an OBR with its segments, or of an ORC that has none."""
-        code, signs = fields.department_of(part.first("OBR")), self._signs_in(orc, part)
+        code = fields.department_of(part.first("OBR"))
+        signs = self._signs_in(orc, part)
         decision = self.decided[code].decision if code in self.decided else Decision.UNDECIDED
         if signs.has_study or decision is Decision.IMAGING:
             return Purpose.IMAGING
@@ -147,13 +148,15 @@ class Triage(Frozen, kw_only=True):
 
     def is_other_result(self, part: Message) -> bool:
         """Whether a result or document is only counted, unless it names an order or study."""
-        obr, txa, observed = part.first("OBR"), part.first("TXA"), part.all("OBX")
+        obr = part.first("OBR")
+        txa = part.first("TXA")
+        observed = part.all("OBX")
         if kind := txa.text(2).upper():
             if kind == "DI" or _names_imaging(f"{kind} {txa.text(2, 2)}"):
                 return False
             if kind in OTHER_DOCUMENTS or not obr.text(24):
                 return kind in OTHER_DOCUMENTS
-        is_measured = bool(observed) and all(each.text(2) in ("NM", "SN") for each in observed)
+        is_measured = bool(observed) and all(obx.text(2) in ("NM", "SN") for obx in observed)
         if is_measured and not (obr.text(18) or obr.text(24)):
             return True
         return self.purpose_of(part.first("ORC"), part) in (Purpose.OTHER, Purpose.PRESUMED_OTHER)
@@ -176,7 +179,8 @@ class Triage(Frozen, kw_only=True):
         return modality_in(code) or self.default_modality
 
     def _signs_in(self, orc: Segment, part: Message) -> _Signs:
-        obr, names = part.first("OBR"), {each.name for each in part.segments}
+        obr = part.first("OBR")
+        names = {segment.name for segment in part.segments}
         described = obr.text(4, 2) or obr.text(4)
         numbers, _ = fields.numbers_in(orc, obr, Segment("IPC"), self.accession_field)
         has_specimen = obr.text(15).upper() in SPECIMENS and not obr.text(18)
@@ -241,7 +245,7 @@ def _in_unknown_department(signs: _Signs) -> Purpose:
 
 def order_numbers_in(*segments: Segment) -> set[str]:
     """The placer and filler order numbers in ORC and OBR segments."""
-    return {fields.at(each, n).text for each in segments for n in (2, 3)} - {""}
+    return {fields.at(segment, n).text for segment in segments for n in (2, 3)} - {""}
 
 
 def is_imaging_section(code: str) -> bool:
@@ -257,13 +261,13 @@ def _is_modality(code: str) -> bool:
 def _begins_with_modality(text: str) -> bool:
     """Unlike `modality_in`, this accepts a name for several modalities, such as `XR` or `X-ray`."""
     words = (re.split(separator, text)[0] for separator in (r"[\d\s_-]", r"\s"))
-    return any(codes_of(each)[0] in GUESSED for each in words)
+    return any(codes_of(word)[0] in GUESSED for word in words)
 
 
 def modality_in(*texts: str) -> str:
     """The first modality with which one of these texts begins, as in `CT2` or `MRI knee`."""
-    for each in texts:
-        code, *others = codes_of(re.split(r"[\d\s_-]", each)[0])
+    for text in texts:
+        code, *others = codes_of(re.split(r"[\d\s_-]", text)[0])
         if code in GUESSED and not others:
             return code
     return ""
@@ -283,5 +287,5 @@ def purpose_of_appointment(described: str, *, resources: str, has_default: bool)
 def _names_imaging(text: str) -> bool:
     words = re.findall(r"[\w-]+", text)
     return bool(re.search("(?i)radiol|imaging|scan|graph", text)) or any(
-        codes_of(each)[0] in (*GUESSED, "PT") for each in words
+        codes_of(word)[0] in (*GUESSED, "PT") for word in words
     )

@@ -12,7 +12,8 @@ from meshpacs.query.order import ACCESSION
 
 
 async def triage_for(node: NodeService, message: Message) -> Triage:
-    config, sender = node.context.config.config, fields.source_of(message.first("MSH")).application
+    config = node.context.config.config
+    sender = fields.source_of(message.first("MSH")).application
     triage = Triage(
         accession_field=config.hl7_accession_field,
         default_modality=config.hl7_modality,
@@ -21,7 +22,10 @@ async def triage_for(node: NodeService, message: Message) -> Triage:
     if not any(map(triage.is_unknown, fields.departments_in(message))):
         return triage
     numbers = order_numbers_in(*message.all("ORC"), *message.all("OBR"))
-    return replace(triage, known_numbers=[e for e in sorted(numbers) if await _is_known(node, e)])
+    return replace(
+        triage,
+        known_numbers=[number for number in sorted(numbers) if await _is_known(node, number)],
+    )
 
 
 async def _is_known(node: NodeService, number: str) -> bool:

@@ -86,8 +86,8 @@ def has_chart(addressed: StudyPatient, people: Iterable[StudyPatient]) -> bool:
     Receivers file by the Patient ID, so even a typing error in it reaches another chart.
     """
     return any(
-        each.number == addressed.number and not is_another_person(addressed, each)
-        for each in people
+        person.number == addressed.number and not is_another_person(addressed, person)
+        for person in people
     )
 
 

@@ -13,7 +13,8 @@ from meshpacs.common.structs import asdict, replace
 from meshpacs.dataset.dates import parse_da
 from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder
 
-IDENTIFIERS, DESCRIPTIONS = ("accession", "study_uid"), ("service", "side")
+IDENTIFIERS = ("accession", "study_uid")
+DESCRIPTIONS = ("service", "side")
 
 SIDES = {
     **dict.fromkeys(("left", "links"), "left"),
@@ -87,9 +88,10 @@ def meant(sent: OrderNumbers, orders: Sequence[PlacedOrder], intent: Intent) -> 
     """
 
     def agreeing(*names: str) -> list[PlacedOrder]:
-        return [each for each in orders if _agree(sent, _given(each), names)]
+        return [order for order in orders if _agree(sent, _given(order), names)]
 
-    found, is_single = agreeing(*IDENTIFIERS, *DESCRIPTIONS), len(orders) == 1
+    found = agreeing(*IDENTIFIERS, *DESCRIPTIONS)
+    is_single = len(orders) == 1
     if not found and intent is Intent.CHANGE:
         found = agreeing(*IDENTIFIERS)
         if not found and is_single:
@@ -102,7 +104,7 @@ def meant(sent: OrderNumbers, orders: Sequence[PlacedOrder], intent: Intent) -> 
         return sum(bool(value) and value == given[name] for name, value in asdict(sent).items())
 
     most = max(map(in_common, found), default=0)
-    return [each for each in found if in_common(each) == most]
+    return [order for order in found if in_common(order) == most]
 
 
 def answered(
@@ -113,12 +115,12 @@ def answered(
     Some modalities keep only the accession number. That is not enough if several procedures share
     it, as IHE allows, unless the `side` in the study's description tells them apart.
     """
-    if own := [each for each in orders if each.study_uid == study_uid]:
+    if own := [order for order in orders if order.study_uid == study_uid]:
         return own
-    shared = [each for each in orders if accession and each.accession == accession]
-    shared = [each for each in shared if not each.cancelled] or shared
-    if any(side == each.numbers.side for each in shared):
-        shared = [each for each in shared if not are_opposite(side, each.numbers.side)]
+    shared = [order for order in orders if accession and order.accession == accession]
+    shared = [order for order in shared if not order.cancelled] or shared
+    if any(side == order.numbers.side for order in shared):
+        shared = [order for order in shared if not are_opposite(side, order.numbers.side)]
     return shared if len({*map(_procedure, shared)}) == 1 else []
 
 
@@ -138,13 +140,13 @@ def _procedure(order: PlacedOrder) -> tuple[str, str, str]:
 def related(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[PlacedOrder]:
     """Of a patient's orders, those that a report names, and all with their accession numbers."""
     named = [
-        each
-        for each in orders
-        if _has_uid(each, sent.study_uid)
-        or each.accession == sent.accession
-        or (not sent.accession and _has_number(each.numbers, sent))
+        order
+        for order in orders
+        if _has_uid(order, sent.study_uid)
+        or order.accession == sent.accession
+        or (not sent.accession and _has_number(order.numbers, sent))
     ]
-    return [e for e in orders if any(e.accession == each.accession for each in named)]
+    return [order for order in orders if any(order.accession == other.accession for other in named)]
 
 
 def _has_uid(order: PlacedOrder, study_uid: str) -> bool:
@@ -162,15 +164,16 @@ def reported(sent: OrderNumbers, orders: Collection[PlacedOrder]) -> list[Placed
 
     Its sender may be another program with numbers of its own, so a value that fits none is ignored.
     """
-    found = [each for each in orders if not sent.study_uid or _has_uid(each, sent.study_uid)]
-    found = [each for each in found if sent.study_uid or sent.accession in ("", each.accession)]
+    found = [order for order in orders if not sent.study_uid or _has_uid(order, sent.study_uid)]
+    found = [order for order in found if sent.study_uid or sent.accession in ("", order.accession)]
 
     def has(order: PlacedOrder, name: str) -> bool:
-        value, own = getattr(sent, name), getattr(_given(order), name)
+        value = getattr(sent, name)
+        own = getattr(_given(order), name)
         if value and name == "step":
             return {*value.split()} <= {*re.split("[ #]", own)}
         return bool(value) and value == own
 
     for name in ("placer", "filler", "step", "side", "service"):
-        found = [each for each in found if has(each, name)] or found
+        found = [order for order in found if has(order, name)] or found
     return found

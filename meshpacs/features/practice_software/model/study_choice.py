@@ -38,7 +38,7 @@ class Clues(Frozen, kw_only=True):
     def uids(self) -> set[str]:
         """The studies that are named by their UIDs."""
         uids = {self.chosen, self.chosen_earlier, self.sent.study_uid}
-        uids.update(each.study_uid for each in self.orders)
+        uids.update(order.study_uid for order in self.orders)
         if not self.has_numbers:
             uids.add(self.filed)
         return uids - {""}
@@ -46,7 +46,7 @@ class Clues(Frozen, kw_only=True):
     @property
     def accessions(self) -> set[str]:
         """The accession numbers that the report's study may have."""
-        return {*_accessions_in(self.sent), *(each.accession for each in self.orders)}
+        return {*_accessions_in(self.sent), *(order.accession for order in self.orders)}
 
 
 class Candidate(Frozen, kw_only=True):
@@ -103,7 +103,7 @@ def choose_study(clues: Clues, candidates: Collection[Candidate]) -> Choice:
     A choice of staff decides first, then the document number. Otherwise exactly one study must fit,
     counting the ordered ones that have no images yet.
     """
-    candidates = [each for each in candidates if not _is_by_chance(clues, each)]
+    candidates = [study for study in candidates if not _is_by_chance(clues, study)]
     studies = _studies_of_patient(clues, candidates)
     is_other_side = _was_other_side_ordered(clues)
     fitting = {*studies} if is_other_side else _fitting(clues, studies)
@@ -121,7 +121,7 @@ def choose_study(clues: Clues, candidates: Collection[Candidate]) -> Choice:
         (study,) = arrived
         orders = answered(study.uid, study.accession, clues.orders, study.side)
         return Certain(study.uid, is_alone=len(orders) < 2)
-    named = frozenset(each.uid for each in candidates)
+    named = frozenset(study.uid for study in candidates)
     if named and (not studies or named & {clues.sent.study_uid, *fitting}):
         return OtherPatient(named)
     return AwaitsImages(named)
@@ -133,7 +133,7 @@ def may_file(*, sent: StudyPatient, stored: StudyPatient, own_issuer: str) -> bo
     Many modalities drop the sender's issuer, so one side may have this clinic's issuer instead if
     both have a name and the same birth date.
     """
-    issuers = {each.issuer or own_issuer for each in (sent, stored)}
+    issuers = {patient.issuer or own_issuer for patient in (sent, stored)}
     if len(issuers) == 1:
         return compare(sent, stored, Ids.ONE_ISSUER).is_consistent
     return own_issuer in issuers and compare(sent, replace(stored, issuer="")).is_consistent
@@ -141,7 +141,11 @@ def may_file(*, sent: StudyPatient, stored: StudyPatient, own_issuer: str) -> bo
 
 def _accessions_in(sent: OrderNumbers) -> list[str]:
     """A report's accession number, or else its order numbers, which many systems use for it."""
-    return [sent.accession] if sent.accession else [e for e in (sent.filler, sent.placer) if e]
+    return (
+        [sent.accession]
+        if sent.accession
+        else [number for number in (sent.filler, sent.placer) if number]
+    )
 
 
 def _is_by_chance(clues: Clues, study: Candidate) -> bool:
@@ -157,19 +161,22 @@ def _is_by_chance(clues: Clues, study: Candidate) -> bool:
 
 def _studies_of_patient(clues: Clues, candidates: Collection[Candidate]) -> dict[str, Candidate]:
     """The patient's candidates by their UIDs. A scanned referral does not compete with images."""
-    own = [each for each in candidates if each.is_of_patient]
-    preferred = [each for each in own if each.uid in clues.uids or not each.has_only_attachments]
-    return {each.uid: each for each in preferred or own}
+    own = [study for study in candidates if study.is_of_patient]
+    preferred = [
+        study for study in own if study.uid in clues.uids or not study.has_only_attachments
+    ]
+    return {study.uid: study for study in preferred or own}
 
 
 def _was_other_side_ordered(clues: Clues) -> bool:
-    ordered = {each.numbers.side for each in reported(clues.sent, clues.orders)}
+    ordered = {order.numbers.side for order in reported(clues.sent, clues.orders)}
     return are_opposite(clues.sent.side, *ordered) and clues.sent.side not in ordered
 
 
 def _fitting(clues: Clues, studies: Mapping[str, Candidate]) -> set[str]:
     """The UIDs of the studies that a report fits, including ordered ones without images."""
-    sent, fitting = clues.sent, set[str]()
+    sent = clues.sent
+    fitting = set[str]()
     if sent.study_uid in studies:
         fitting = {sent.study_uid}
         if sent.accession and studies[sent.study_uid].accession not in ("", sent.accession):
@@ -197,10 +204,14 @@ def _by_orders(
     related: Collection[PlacedOrder],
 ) -> set[str]:
     """For each `wanted` order, the studies that answer it, or else the UID that it expects."""
-    wanted = [each for each in wanted if not each.cancelled or each.study_uid in studies] or wanted
+    wanted = [
+        order for order in wanted if not order.cancelled or order.study_uid in studies
+    ] or wanted
     # A report shows that its examination took place, even if the order was cancelled afterwards.
-    done = [replace(each, cancelled=False) if each in wanted else each for each in related]
-    answers = {uid: answered(uid, each.accession, done, each.side) for uid, each in studies.items()}
+    done = [replace(order, cancelled=False) if order in wanted else order for order in related]
+    answers = {
+        uid: answered(uid, study.accession, done, study.side) for uid, study in studies.items()
+    }
     fitting: set[str] = set()
     for order in wanted:
         answering = {uid for uid in studies if replace(order, cancelled=False) in answers[uid]}

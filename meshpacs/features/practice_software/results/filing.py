@@ -54,7 +54,8 @@ class Filing(Component):
     """Removes the GDT files that the practice software has not read yet."""
 
     def __post_init__(self) -> None:
-        self._context, self._decisions = self._node.context, self._node.decisions
+        self._context = self._node.context
+        self._decisions = self._node.decisions
 
     # ------------------------------------------------------------ following decisions
 
@@ -64,9 +65,10 @@ class Filing(Component):
             return
         await self._recall_sent(resolver)
         for uid in await self.outbox.studies(await resolver.decided(self.outbox.studies)):
-            study, (reason, left) = await own_study(self._context, uid), await resolver.erasure(uid)
-            has_images = not reason or any(each.modality not in NO_IMAGES for each in left)
-            now = StudyNow((), reason, has_images, {each.sop_uid for each in left})
+            study = await own_study(self._context, uid)
+            (reason, left) = await resolver.erasure(uid)
+            has_images = not reason or any(entry.modality not in NO_IMAGES for entry in left)
+            now = StudyNow((), reason, has_images, {entry.sop_uid for entry in left})
             await self.follow(uid, study, now)
             if study is None:
                 await self.outbox.forget(uid)
@@ -84,12 +86,14 @@ class Filing(Component):
     async def follow(self, study_uid: str, study: OwnStudy | None, now: StudyNow) -> None:
         """Apply the fate of each message about a study."""
         people = [
-            e for each in (study.patients if study else ()) for e in self._decisions.known_as(each)
+            alias
+            for patient in (study.patients if study else ())
+            for alias in self._decisions.known_as(patient)
         ]
         if study and await self._is_wrong_entry(study):
             _, released_for = await self.outbox.doubt(study_uid)
             now = replace(now, is_wrong_entry=released_for != _digest_of(study.patient))
-        fates: dict[Fate, list[Filed]] = {each: [] for each in Fate}
+        fates: dict[Fate, list[Filed]] = {fate: [] for fate in Fate}
         for filed in await self.outbox.filed(study_uid):
             addressed = filed.patient
             if not charts.has_chart(addressed, people):
@@ -98,14 +102,18 @@ class Filing(Component):
                 addressed = await self.addressee(addressed, study_uid)
             fate = charts.fate_of(replace(filed, patient=addressed), replace(now, people=people))
             fates[fate].append(filed)
-            present = next((each for each in people if charts.has_chart(addressed, [each])), None)
+            present = next(
+                (person for person in people if charts.has_chart(addressed, [person])), None
+            )
             if fate is Fate.STAYS and present and present != filed.patient:
                 await self.outbox.file(replace(filed, patient=present))  # keeps no former name
         if fates[Fate.WITHDRAWN]:
             await self.outbox.withdraw(study_uid, self._context.clock.wall())
         elif forgotten := fates[Fate.FORGOTTEN]:
             with logged("gdt_result_not_removed"):
-                await self._remove_unread([e for e in forgotten if e.channel is Channel.GDT])
+                await self._remove_unread(
+                    [message for message in forgotten if message.channel is Channel.GDT]
+                )
             await self.outbox.unfile(forgotten)
 
     async def addressee(self, patient: StudyPatient, study_uid: str) -> StudyPatient:
@@ -118,10 +126,11 @@ class Filing(Component):
 
         Those that it has queued are still sent without staff, even for an imported study.
         """
-        context, outbox = self._context, self.outbox
+        context = self._context
+        outbox = self.outbox
         if not await outbox.is_before_update():
             return
-        for uid in {each.study_uid for each in await outbox.in_state(ResultState.WAITING)}:
+        for uid in {row.study_uid for row in await outbox.in_state(ResultState.WAITING)}:
             if (study := await own_study(context, uid)) and not await self.is_reassigned(study):
                 await self.release(uid)
         for row in await outbox.sent_before_update():
@@ -138,13 +147,14 @@ class Filing(Component):
         )
         is_back = self._node.erasures.is_brought_back
         for row in await self._context.executor.read(
-            lambda: [each for each in forgotten if is_back(each.study_uid)]
+            lambda: [message for message in forgotten if is_back(message.study_uid)]
         ):
             await self._file_as_sent(row)
 
     async def _file_as_sent(self, row: ResultView) -> None:
         """Note a result as being in the present patient's chart, if it is still in the archive."""
-        context, report = self._context, row.report_uid
+        context = self._context
+        report = row.report_uid
         study = await own_study(context, row.study_uid)
         if not (study and study.examined):
             return  # earlier decisions withdraw nothing
@@ -169,14 +179,17 @@ class Filing(Component):
         The numbers of another person's order are left out, as the receiver may file by them.
         """
         orders = await self.outbox.orders(study.uid, channel)
-        numbers = {each.number for each in self._decisions.known_as(study.patient)}
+        numbers = {alias.number for alias in self._decisions.known_as(study.patient)}
         is_reassigned = await self.is_reassigned(study)
-        former = {each.number for each in await former_patients(self._context, study.records[0])}
-        # A correction may keep the Patient ID. Then the order is this person's only if it still is.
+        former = {
+            patient.number for patient in await former_patients(self._context, study.records[0])
+        }
+        # A correction to another person may keep the Patient ID. Orders under that ID then count
+        # only if the practice software has ordered for this person, too.
         stale = former if is_reassigned and not await self._as_ordered(study.patient) else set()
         if own := [order for number, order in orders if number in numbers - stale]:
-            issuer = study.patient.issuer and self._node.patients.own_issuer  # never a CD's
-            return [replace(each, issuer=each.issuer or issuer) for each in own], study.accession
+            issuer = study.patient.issuer and self._node.patients.own_issuer  # not a CD's issuer
+            return [replace(order, issuer=order.issuer or issuer) for order in own], study.accession
         if not orders:
             return await self._without_order(study, is_reassigned=is_reassigned)
         _, order = orders[0]
@@ -187,16 +200,19 @@ class Filing(Component):
         self, study: OwnStudy, *, is_reassigned: bool
     ) -> tuple[list[OrderReference], str]:
         """Like `references`. Another clinic's identifiers are left out, too."""
-        patient, node = study.patient, self._node
+        patient = study.patient
+        node = self._node
         if await self._is_from_elsewhere(study):
-            issuers = [each.issuer for each in await self._as_ordered(patient)]
+            issuers = [person.issuer for person in await self._as_ordered(patient)]
             is_foreign = issuers or await self._has_foreign_issuer(patient)
             issuer = "".join(issuers[-1:]) or node.patients.own_issuer
             return [OrderReference(issuer=issuer if is_foreign else "")], ""
-        others = [e.patient for e in await node.practice_store.orders_for("", study.accession)]
+        others = [
+            order.patient for order in await node.practice_store.orders_for("", study.accession)
+        ]
         found = await own_studies_with(node, ACCESSION, study.accession)
-        others += (patient_in(each.record) for each in found)
-        is_own = all(self._decisions.is_probably_same(patient, each) for each in others)
+        others += (patient_in(match.record) for match in found)
+        is_own = all(self._decisions.is_probably_same(patient, other) for other in others)
         return [OrderReference()], study.accession if is_own and not is_reassigned else ""
 
     def revision(self) -> object:
@@ -209,7 +225,9 @@ class Filing(Component):
         Such IDs may be one person's, but nothing says which of them the receiver files by.
         """
         received = map(patient_in, study.records)
-        if not all(self._decisions.is_probably_same(study.patient, each) for each in received):
+        if not all(
+            self._decisions.is_probably_same(study.patient, patient) for patient in received
+        ):
             return True
         return self._node.patients.is_mixed(await self._context.executor.read(opened.patients))
 
@@ -220,29 +238,40 @@ class Filing(Component):
 
         `is_signed_here` says that a doctor of this clinic has signed the result's report.
         """
-        patient, (withdrawals, released_for) = study.patient, await self.outbox.doubt(study.uid)
-        people, store = self._decisions.known_as(patient), self._node.practice_store
+        patient = study.patient
+        (withdrawals, released_for) = await self.outbox.doubt(study.uid)
+        people = self._decisions.known_as(patient)
+        store = self._node.practice_store
         is_ordered = orders[0].numbers != OrderNumbers() or any(
-            charts.has_chart(each.patient, people) for each in await self.outbox.filed(study.uid)
+            charts.has_chart(message.patient, people)
+            for message in await self.outbox.filed(study.uid)
         )
         is_known = bool(await self._as_ordered(patient))
         members = {*self._context.issuers().values()} - {"", self._node.patients.own_issuer}
         if people[0].issuer in members and not (is_ordered or is_known):
             return charts.ID_OF_A_MEMBER  # not even staff may send it
         former = await former_patients(self._context, study.records[0])
-        has_own_id = is_ordered or any(each.number != patient.number for each in former)
+        has_own_id = is_ordered or any(person.number != patient.number for person in former)
         is_from_elsewhere = not has_own_id and await self._is_from_elsewhere(study)
-        ordered = [each.patient for each in await store.orders_of(patient.number)]
+        ordered = [order.patient for order in await store.orders_of(patient.number)]
         stored = (
             set()
             if is_ordered
             else await self._others_with_id(study, is_from_elsewhere=is_from_elsewhere)
         )
         others = {
-            e for e in (*ordered, *stored) if not self._decisions.is_probably_same(patient, e)
+            other
+            for other in (*ordered, *stored)
+            if not self._decisions.is_probably_same(patient, other)
         }
-        renamed = {e for e in others if e not in ordered and self._may_be_nickname(patient, e)}
-        is_name_confirmed = any(compare(patient, e, Ids.ONE_ISSUER).is_identified for e in stored)
+        renamed = {
+            other
+            for other in others
+            if other not in ordered and self._may_be_nickname(patient, other)
+        }
+        is_name_confirmed = any(
+            compare(patient, other, Ids.ONE_ISSUER).is_identified for other in stored
+        )
         return charts.reason_to_wait(
             Provenance(
                 is_ordered=is_ordered,
@@ -266,12 +295,16 @@ class Filing(Component):
         """The patients of this clinic's other studies with a study's Patient ID."""
         found = await own_studies_with(self._node, PATIENT_ID, study.patient.number)
         others = {
-            patient_in(each.record)
-            for each in found
-            if stripped_text(each.record, STUDY_INSTANCE_UID) != study.uid
+            patient_in(match.record)
+            for match in found
+            if stripped_text(match.record, STUDY_INSTANCE_UID) != study.uid
         }
         # An ID of another issuer casts no doubt on an examination of this clinic.
-        return {e for e in others if is_from_elsewhere or not await self._has_foreign_issuer(e)}
+        return {
+            other
+            for other in others
+            if is_from_elsewhere or not await self._has_foreign_issuer(other)
+        }
 
     def _may_be_nickname(self, one: StudyPatient, other: StudyPatient) -> bool:
         """Whether only the given names differ, and staff have not rejected the match."""
@@ -291,17 +324,17 @@ class Filing(Component):
         """A patient as the orders for this person have them."""
         orders = await self._node.practice_store.orders_of(patient.number)
         return [
-            each.patient
-            for each in orders
-            if self._decisions.is_probably_same(patient, each.patient)
+            order.patient
+            for order in orders
+            if self._decisions.is_probably_same(patient, order.patient)
         ]
 
     async def is_reassigned(self, study: OwnStudy) -> bool:
         """Whether a correction has given a study to another person."""
         return any(
-            is_another_person(each, study.patient)
-            and not self._decisions.is_same(each, study.patient)
-            for each in await former_patients(self._context, study.records[0])
+            is_another_person(patient, study.patient)
+            and not self._decisions.is_same(patient, study.patient)
+            for patient in await former_patients(self._context, study.records[0])
         )
 
     async def _has_foreign_issuer(self, patient: StudyPatient) -> bool:
@@ -312,7 +345,8 @@ class Filing(Component):
 
     async def _is_owner_unknown(self, study: OwnStudy, *, is_signed_here: bool) -> bool:
         """Whether a study without an order may be about another clinic's patient."""
-        node, context = self._node, self._context
+        node = self._node
+        context = self._context
         senders = await senders_of(context, study.uid)
         is_shared = bool(senders) and all(map(node.delivery.is_shared_here, senders))
         marks = await context.executor.read(context.archive.marks, study.uid)

@@ -110,7 +110,7 @@ class Outbox(SqliteStore):
         """A study's orders by one channel, each with the Patient ID under which it was placed."""
         select = "SELECT patient_id, document FROM answered WHERE study_uid = ? AND channel = ?"
         rows = await self.execute(f"{select} ORDER BY rowid", study_uid, channel)
-        return [(number, msgspec.json.decode(each, type=OrderReference)) for number, each in rows]
+        return [(number, msgspec.json.decode(data, type=OrderReference)) for number, data in rows]
 
     async def is_answered(self, order_name: str) -> bool:
         """Whether an order has a study."""
@@ -148,7 +148,9 @@ class Outbox(SqliteStore):
     async def unfile(self, messages: Collection[Filed]) -> None:
         """Forget messages, and overwrite their bytes."""
         if messages:
-            await self.execute_many("DELETE FROM filed WHERE id = ?", [(e.id,) for e in messages])
+            await self.execute_many(
+                "DELETE FROM filed WHERE id = ?", [(message.id,) for message in messages]
+            )
             await self.empty_log()
 
     async def withdraw(self, study_uid: str, now_us: Micros) -> None:

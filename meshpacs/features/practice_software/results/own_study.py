@@ -40,9 +40,9 @@ async def own_study(context: NodeContext, study_uid: str) -> OwnStudy | None:
 
     def read() -> OwnStudy | None:
         entries = archive.owned_entries(study_uid)
-        patients = archive.patients_of_instances([each.sop_uid for each in entries])
+        patients = archive.patients_of_instances([entry.sop_uid for entry in entries])
         records = tuple(record for record, _ in patients)
-        images = {each.sop_uid for each in entries if each.modality not in NO_IMAGES}
+        images = {entry.sop_uid for entry in entries if entry.modality not in NO_IMAGES}
         examined = (patient_in(record) for record, uids in patients if images.intersection(uids))
         return OwnStudy(study_uid, records, tuple(examined)) if records else None
 

@@ -78,15 +78,15 @@ def _up_to(stored: list[ReportView], uid: str) -> list[ReportView]:
 
     An addendum may overwrite the receiver's own report, so the valid received ones go with it.
     """
-    if (new := next((each for each in stored if each.uid == uid), None)) is None:
+    if (new := next((report for report in stored if report.uid == uid), None)) is None:
         return []
     earlier = stored[: stored.index(new)]
 
-    def belongs(each: ReportView) -> bool:
-        if each.source is ReportSource.SIGNED:
-            return each in earlier
-        is_valid = each.status.is_final and not each.is_replaced
-        return new.is_addendum and is_valid and each.source is ReportSource.RECEIVED
+    def belongs(report: ReportView) -> bool:
+        if report.source is ReportSource.SIGNED:
+            return report in earlier
+        is_valid = report.status.is_final and not report.is_replaced
+        return new.is_addendum and is_valid and report.source is ReportSource.RECEIVED
 
     return [*filter(belongs, stored), new]
 
@@ -100,7 +100,8 @@ class Results(Component):
     _decisions: NodeDecisions
 
     def __post_init__(self) -> None:
-        self.outbox, self.page = self._filing.outbox, ""
+        self.outbox = self._filing.outbox
+        self.page = ""
         """`page` is the web page's address for workstations, if there is one."""
         self._senders: Mapping[Channel, Send] = {}
         self.workers = {
@@ -110,7 +111,7 @@ class Results(Component):
             )
             for channel in Channel
         }  # fmt: skip
-        self._tried_s: dict[Channel, dict[str, float]] = {each: {} for each in Channel}
+        self._tried_s: dict[Channel, dict[str, float]] = {channel: {} for channel in Channel}
         """When each study was tried. After a fault it goes last, as it may be the cause."""
         self._reviewed: dict[Channel, object] = {}
         """The revision at which each channel's held results were last reviewed."""
@@ -119,19 +120,21 @@ class Results(Component):
 
     def connect(self, senders: Mapping[Channel, Send], page: str) -> list[Worker]:
         """Return the workers that send by these functions, with links to this `page`."""
-        self._senders, self.page = senders, page.rstrip("/")
+        self._senders = senders
+        self.page = page.rstrip("/")
         return [*self.workers.values()]
 
     async def _send_all(self, channel: Channel) -> None:
         if channel not in channels_on(self._context.config.config):
             return
         await self._review_held(channel)
-        rows, tried_s = await self.outbox.in_state(ResultState.WAITING), self._tried_s[channel]
-        if waiting := [each for each in rows if each.channel is channel]:
+        rows = await self.outbox.in_state(ResultState.WAITING)
+        tried_s = self._tried_s[channel]
+        if waiting := [row for row in rows if row.channel is channel]:
             await self._filing.adopt_sent()  # the watcher may not have started yet
-        for uid in tried_s.keys() - {each.study_uid for each in waiting}:
+        for uid in tried_s.keys() - {row.study_uid for row in waiting}:
             del tried_s[uid]
-        for row in sorted(waiting, key=lambda each: tried_s.get(each.study_uid, 0)):
+        for row in sorted(waiting, key=lambda row: tried_s.get(row.study_uid, 0)):
             is_settled = await self._decisions.settled(row.changed_us)
             if is_settled and channel in channels_on(self._context.config.config):
                 await self._send(row)
@@ -148,25 +151,31 @@ class Results(Component):
         self._reviewed[channel] = revision
         for row in await self.outbox.in_state(ResultState.REFUSED):
             if row.channel is channel and row.reason in (*_REVIEWED, charts.ID_OF_ANOTHER):
-                state, reason = ResultState.WAITING, ""
+                state = ResultState.WAITING
+                reason = ""
                 if row.reason == charts.ID_OF_ANOTHER:  # the other study may merely be deleted
-                    state, reason = ResultState.REFUSED, charts.ID_IS_FREE
+                    state = ResultState.REFUSED
+                    reason = charts.ID_IS_FREE
                 try:
                     await self._contents(row)
                 except ResultRefused as refusal:
-                    state, reason = ResultState.REFUSED, refusal.what
+                    state = ResultState.REFUSED
+                    reason = refusal.what
                 if reason != row.reason:  # it keeps its time, which shows if it is from a backup
                     await self.outbox.set_state(row, state, row.changed_us, reason)
 
     async def _send(self, row: ResultView) -> None:
-        outbox, wall = self.outbox, self._context.clock.wall
-        rows = [e for e in await outbox.of_study(row.study_uid) if e.channel is row.channel]
+        outbox = self.outbox
+        wall = self._context.clock.wall
+        rows = [
+            other for other in await outbox.of_study(row.study_uid) if other.channel is row.channel
+        ]
         if row not in rows:  # dismissed or erased meanwhile
             return
         self._tried_s[row.channel][row.study_uid] = trio.current_time()
-        earlier = [each for each in rows[: rows.index(row)] if each.state in UNSENT]
-        is_due = all(each.state is ResultState.REFUSED for each in earlier)
-        is_due &= not any(each.is_withdrawal for each in rows)
+        earlier = [other for other in rows[: rows.index(row)] if other.state in UNSENT]
+        is_due = all(other.state is ResultState.REFUSED for other in earlier)
+        is_due &= not any(other.is_withdrawal for other in rows)
         try:
             if row.is_withdrawal:
                 await self._withdraw(row)
@@ -179,12 +188,13 @@ class Results(Component):
             return
         self._audit(row, "sent")
         if row.channel is Channel.HL7:  # an ORU replaces the earlier ones, and has their content
-            for each in earlier:
-                await outbox.set_state(each, ResultState.DISMISSED, wall())
+            for other in earlier:
+                await outbox.set_state(other, ResultState.DISMISSED, wall())
 
     async def _deliver(self, row: ResultView) -> bool:
         """Send a result to each of its orders that lacks it. False: it is not sent yet."""
-        outbox, revision = self.outbox, self._context.revision.now()
+        outbox = self.outbox
+        revision = self._context.revision.now()
         if not (results := await self._contents(row)):
             if results is None:
                 await outbox.remove(row)  # if it comes back, the watcher adds it again
@@ -230,11 +240,12 @@ class Results(Component):
             return True
 
         by_order: dict[str, list[Filed]] = {}
-        for each in await self.outbox.filed(row.study_uid, row.id):
-            name = name_for(row.id, each.order.numbers, each.patient.number)
-            by_order.setdefault(name, []).append(each)
+        for message in await self.outbox.filed(row.study_uid, row.id):
+            name = name_for(row.id, message.order.numbers, message.patient.number)
+            by_order.setdefault(name, []).append(message)
         for name, filed in by_order.items():
-            last, digests = filed[-1], tuple(each.digest for each in filed)
+            last = filed[-1]
+            digests = tuple(message.digest for message in filed)
             patient = await self._filing.addressee(last.patient, row.study_uid)
             withdrawal = Result(
                 name[:20], last.order, patient, "", row.study_uid, last.accession, "", "", "", "",
@@ -274,8 +285,10 @@ class Results(Component):
         except Withheld:
             raise ResultRefused("The study's owner does not let this clinic read it.") from None
         if (part := opened.part) is not None:
-            reports = [each for each in reports if any(each.uid == e.sop_uid for e in part)]
-            if row.report_uid and row.report_uid not in (each.uid for each in reports):
+            reports = [
+                report for report in reports if any(report.uid == entry.sop_uid for entry in part)
+            ]
+            if row.report_uid and row.report_uid not in (report.uid for report in reports):
                 raise ResultRefused("The report's file cannot be read.")
         if not study.patient.number:
             raise ResultRefused("The study has no Patient ID.")
@@ -286,7 +299,7 @@ class Results(Component):
             return []
         orders, accession = await self._filing.references(study, row.channel)
         is_signed_here = any(
-            each.clinic == self._context.config.config.name for each in reports[-1:]
+            report.clinic == self._context.config.config.name for report in reports[-1:]
         )
         if reason := await self._filing.reason_to_wait(
             study, orders, is_signed_here=is_signed_here
@@ -310,15 +323,19 @@ class Results(Component):
             link=self.page and self.page + path,
             reports=tuple(reports),
         )
-        further = (replace(result, id=name_for(first, e.numbers)[:20], order=e) for e in orders[1:])
+        further = (
+            replace(result, id=name_for(first, order.numbers)[:20], order=order)
+            for order in orders[1:]
+        )
         return [result, *further]
 
     # ------------------------------------------------------------ for users
 
     async def unsent(self) -> list[ResultView]:
         """The results that are neither sent nor dismissed, with the reason why they wait."""
-        on, rows = channels_on(self._context.config.config), await self.outbox.in_state(*UNSENT)
-        withdrawing = {(each.study_uid, each.channel) for each in rows if each.is_withdrawal}
+        on = channels_on(self._context.config.config)
+        rows = await self.outbox.in_state(*UNSENT)
+        withdrawing = {(row.study_uid, row.channel) for row in rows if row.is_withdrawal}
 
         def reason(row: ResultView) -> str:
             if row.channel not in on:
@@ -334,11 +351,11 @@ class Results(Component):
 
         async def view(row: ResultView) -> ResultView:
             filed = await self.outbox.filed(row.study_uid, row.id) if row.is_withdrawal else ()
-            patients = tuple(dict.fromkeys(each.patient for each in filed))
+            patients = tuple(dict.fromkeys(message.patient for message in filed))
             row = replace(row, withdrawn_from=patients, is_held=row.reason in DOUBTS)
             return replace(row, reason=reason(row)) if row.state is ResultState.WAITING else row
 
-        return [await view(each) for each in rows]
+        return [await view(row) for row in rows]
 
     async def decide(self, result: str, *, send: bool) -> int:
         """Send or dismiss the result with this id, or with "all" every complete result.
@@ -347,19 +364,22 @@ class Results(Component):
         the study's others follow. A withdrawal is dismissed only by its id. Raises `LocalFault` if
         no unsent result has the id.
         """
-        unsent, name = await self.outbox.in_state(*UNSENT), result.strip().lower()
+        unsent = await self.outbox.in_state(*UNSENT)
+        name = result.strip().lower()
         if name == "all":
-            rows = [each for each in unsent if each.state is not ResultState.INCOMPLETE]
-            rows = [e for e in rows if not (e.reason in DOUBTS if send else e.is_withdrawal)]
-        elif not (rows := [each for each in unsent if each.id == name]):
+            rows = [row for row in unsent if row.state is not ResultState.INCOMPLETE]
+            rows = [
+                row for row in rows if not (row.reason in DOUBTS if send else row.is_withdrawal)
+            ]
+        elif not (rows := [row for row in unsent if row.id == name]):
             raise LocalFault("No such result is waiting.", "It may have been sent in the meantime.")
         elif send and await self._is_in_doubt(rows[0]):
             await self._filing.release(uid := rows[0].study_uid)
-            own = (each for each in unsent if each.study_uid == uid and not each.is_withdrawal)
+            own = (row for row in unsent if row.study_uid == uid and not row.is_withdrawal)
             rows = [
-                e
-                for e in own
-                if e.id == name or e.reason in DOUBTS or e.state is ResultState.WAITING
+                row
+                for row in own
+                if row.id == name or row.reason in DOUBTS or row.state is ResultState.WAITING
             ]
         for row in rows:
             state = ResultState.WAITING if send else ResultState.DISMISSED
@@ -383,20 +403,22 @@ class Results(Component):
         """Whether a channel's latest results were all refused, apart from doubts about patients."""
         rows = await self.outbox.refused_after_last_sent(channel)
         studies = {
-            each.study_uid
-            for each in rows
-            if not each.is_withdrawal and each.reason not in (*DOUBTS, *_REVIEWED)
+            row.study_uid
+            for row in rows
+            if not row.is_withdrawal and row.reason not in (*DOUBTS, *_REVIEWED)
         }
         return len(studies) >= REFUSED_IN_A_ROW
 
     async def problems(self) -> list[Problem]:
         """Report refused results, whose reasons may name patients, and those that wait long."""
-        rows, found, now_us = await self.unsent(), [], self._context.clock.wall()
+        rows = await self.unsent()
+        found = []
+        now_us = self._context.clock.wall()
         remedy = phrase("See `meshpacs practice results`.")
         for_staff = phrase(
             "Staff settle them under To do on the page. `meshpacs practice results` says why."
         )
-        if held := [each.changed_us for each in rows if each.is_held]:
+        if held := [row.changed_us for row in rows if row.is_held]:
             found.append(
                 Problem(
                     staff_work_level(held, now_us),
@@ -404,8 +426,9 @@ class Results(Component):
                     for_staff,
                 ).format(n=len(held))
             )
-        if refused := [e for e in rows if e.state is ResultState.REFUSED and not e.is_held]:
-            level, fix = staff_work_level((e.changed_us for e in refused), now_us), for_staff
+        if refused := [row for row in rows if row.state is ResultState.REFUSED and not row.is_held]:
+            level = staff_work_level((row.changed_us for row in refused), now_us)
+            fix = for_staff
             if any([await self._takes_nothing(channel) for channel in Channel]):
                 level = Health.DEGRADED
                 fix = phrase(
@@ -418,8 +441,8 @@ class Results(Component):
                 )
             )
         for name in Channel:
-            own = [e for e in rows if e.channel is name and e.state is ResultState.WAITING]
-            if any(abs(now_us - each.changed_us) > LATE_US for each in own):
+            own = [row for row in rows if row.channel is name and row.state is ResultState.WAITING]
+            if any(abs(now_us - row.changed_us) > LATE_US for row in own):
                 found.append(
                     Problem(
                         Health.DEGRADED,

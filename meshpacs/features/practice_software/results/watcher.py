@@ -41,7 +41,9 @@ def channels_on(config: Config) -> set[Channel]:
 
 async def signed_reports(reports: Reports, study_uid: str) -> list[ReportView]:
     """A study's reports, without those that the practice software or an AE has sent."""
-    return [e for e in await reports.stored(study_uid) if e.source is ReportSource.SIGNED]
+    return [
+        report for report in await reports.stored(study_uid) if report.source is ReportSource.SIGNED
+    ]
 
 
 class ResultWatcher(Component):
@@ -63,7 +65,8 @@ class ResultWatcher(Component):
         self.worker = Worker("results", self._look, LOOK_S, on_stop=self._outbox.close)
 
     async def _look(self) -> None:
-        on, outbox = channels_on(self._context.config.config), self._outbox
+        on = channels_on(self._context.config.config)
+        outbox = self._outbox
         now_us = self._context.clock.wall()
         if self._since is None and on:
             self._changes.seek(self._context.archive.position_after_open(await outbox.position()))
@@ -96,7 +99,9 @@ class ResultWatcher(Component):
             await self._outbox.set_position(max(changed.values()))
 
     async def _note_study(self, study: OwnStudy) -> None:
-        context, outbox, now_us = self._context, self._outbox, self._context.clock.wall()
+        context = self._context
+        outbox = self._outbox
+        now_us = self._context.clock.wall()
         await self._note_orders(study)
         others = {*context.issuers().values()} - {context.config.config.issuer}
         for channel, since_us in (self._since or {}).items():
@@ -106,7 +111,7 @@ class ResultWatcher(Component):
             entries = await context.executor.read(
                 context.archive.owned_entries, study.uid, since_us
             )
-            images = sum(each.modality not in NO_IMAGES for each in entries)
+            images = sum(entry.modality not in NO_IMAGES for entry in entries)
             if images and (is_ordered or await self._is_new_examination(study)):
                 await outbox.add(channel, study.uid, "", now_us, images)
             for report in await signed_reports(self._reports, study.uid) if entries else ():
@@ -115,16 +120,16 @@ class ResultWatcher(Component):
 
     async def _note_orders(self, study: OwnStudy) -> None:
         """Keep the orders that a study answers, including those that its modality has grouped."""
-        others = (("", each) for each in sorted(await self._filing.grouped(study)))
+        others = (("", accession) for accession in sorted(await self._filing.grouped(study)))
         for study_uid, accession in (study.uid, study.accession), *others:
             placed = await self._practice.orders_for(study_uid, accession)
             own = [
-                each
-                for each in placed
-                if self._decisions.is_probably_same(study.patient, each.patient)
+                order
+                for order in placed
+                if self._decisions.is_probably_same(study.patient, order.patient)
                 and (
-                    each.study_uid == study.uid
-                    or not await is_imported_before(self._context, study.records[0], [each])
+                    order.study_uid == study.uid
+                    or not await is_imported_before(self._context, study.records[0], [order])
                 )
             ]
             for order in answered(
@@ -136,7 +141,7 @@ class ResultWatcher(Component):
     async def _is_new_examination(self, study: OwnStudy) -> bool:
         context = self._context
         rows = await self._outbox.of_study(study.uid)
-        if any(not (each.report_uid or each.is_withdrawal) for each in rows):
+        if any(not (row.report_uid or row.is_withdrawal) for row in rows):
             return True
         oldest = datetime.fromtimestamp(context.clock.wall() / SECOND - RECENT_S, UTC)
         if moment_of(study.records[0]) < f"{oldest:%Y%m%d}":
@@ -145,7 +150,8 @@ class ResultWatcher(Component):
 
     async def _check_complete(self, result: ResultView) -> None:
         """Release the images' result when MPPS, a pause or a report says that they are complete."""
-        now_us, outbox = self._context.clock.wall(), self._outbox
+        now_us = self._context.clock.wall()
+        outbox = self._outbox
         study = await own_study(self._context, result.study_uid)
         if study is None:
             await outbox.remove(result)
@@ -157,7 +163,7 @@ class ResultWatcher(Component):
             patient_id=study.patient.number,
         )
         wait_us = finishing_pause_us(steps, self._context.config.config.results_quiet_minutes * 60)
-        if any(each.report_uid for each in await outbox.of_study(study.uid)):
+        if any(row.report_uid for row in await outbox.of_study(study.uid)):
             wait_us = 0
         # No modality could send while the node was off. `abs`: the clock may have been set back.
         if abs(now_us - max(result.changed_us, self._started_us)) >= wait_us:

@@ -38,7 +38,7 @@ def _identity(patient: StudyPatient, issuer: str) -> PatientId:
 
 def _patient_digest(key: bytes, patients: Iterable[StudyPatient]) -> bytes:
     """The keyed digest of a study's patients. Collections store it, so it must never change."""
-    return keyed(key, "\0".join(sorted(str(_identity(each, "")) for each in patients)))
+    return keyed(key, "\0".join(sorted(str(_identity(patient, "")) for patient in patients)))
 
 
 class Cohorts(Component):
@@ -57,7 +57,8 @@ class Cohorts(Component):
 
     def eligible(self, study_uids: Iterable[str]) -> dict[str, StudyPatient]:
         """The given studies that this clinic owns and may release, with their patients."""
-        excluded, notes = self.recipients.kept_from_research(), self._notes
+        excluded = self.recipients.kept_from_research()
+        notes = self._notes
         found = self._context.archive.study_patients(u for u in study_uids if u not in excluded)
         return {
             uid: patient_in(study.records[0])
@@ -86,7 +87,8 @@ class Cohorts(Component):
 
     def _patients(self, study_uids: Iterable[str]) -> Iterator[PatientId]:
         """Yield each patient of the eligible studies once, even one with linked Patient IDs."""
-        seen, uids = set[PatientId](), iter(sorted(study_uids))
+        seen = set[PatientId]()
+        uids = iter(sorted(study_uids))
         while batch := [*islice(uids, STUDIES_AT_ONCE)]:
             for patient in self.eligible(batch).values():
                 if (identity := self.identity(patient)) not in seen:
@@ -119,7 +121,8 @@ class Cohorts(Component):
         for uid, patient in self.eligible(study_uids).items():
             ours = self.ownership.our_instances(uid)
             here = self._context.archive.study_entries(uid)
-            series = {e.series_uid for e in here} - {e.series_uid for e in here if e not in ours}
+            foreign_series = {entry.series_uid for entry in here if entry not in ours}
+            series = {entry.series_uid for entry in here} - foreign_series
             if series:
                 subjects.append(Subject(uid, self.identity(patient), tuple(sorted(series))))
         return subjects
@@ -137,7 +140,8 @@ class Cohorts(Component):
         """Whether a clinic has erased or restricted part of an original, or its patient changed."""
         if not self._erasures(original.study_uid) <= original.notes:
             return True
-        archive, uid = self._context.archive, original.study_uid
+        archive = self._context.archive
+        uid = original.study_uid
         if (study := archive.study_patients([uid]).get(uid)) is None:
             return False
         patients = [patient_in(record) for record in study.records]
@@ -146,13 +150,16 @@ class Cohorts(Component):
         # A missing issuer is implied, and a report or an attachment only writes it out. So the
         # stored digest may have either form. Only a correction can name another issuer.
         own = self._context.config.config.issuer
-        is_own = {each.issuer for each in patients} <= {"", own}
+        is_own = {patient.issuer for patient in patients} <= {"", own}
         if not is_own and archive.correction(uid):
             return True
         issuers = ("", own) if is_own else ("",)
-        forms = ({replace(each, issuer=issuer) for each in patients} for issuer in issuers)
+        forms = ({replace(patient, issuer=issuer) for patient in patients} for issuer in issuers)
         return all(_patient_digest(key, form) != original.patient for form in forms)
 
     def _erasures(self, study_uid: str) -> frozenset[bytes]:
-        notes, digest = self._notes.table.notes, self._notes.digest(study_uid)
-        return frozenset(e.digest for e in (*notes.erasures(digest), *notes.restrictions(digest)))
+        notes = self._notes.table.notes
+        digest = self._notes.digest(study_uid)
+        return frozenset(
+            note.digest for note in (*notes.erasures(digest), *notes.restrictions(digest))
+        )

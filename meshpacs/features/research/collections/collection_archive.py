@@ -67,12 +67,15 @@ class Collection:
         self, shared: Shared, store: SqliteStore, state: State, executor: ArchiveExecutor
     ) -> None:
         context = self._context = shared.context
-        self.state, self.signed, self._store = state, state.signed, store
+        self.state = state
+        self.signed = state.signed
+        self._store = store
         self.id, self.definition = documents.read_definition(state.signed)
         self.is_source = context.node in self.definition.sources
         self.is_reader = context.node in self.definition.readers
         self.folder: Path = context.home.collections / self.id
-        self.executor, self.archive = executor, executor.archive
+        self.executor = executor
+        self.archive = executor.archive
         self.manifests = ManifestStore(
             context.node, self.archive, shared.crypto, context.roster.head
         )
@@ -110,7 +113,8 @@ class Collection:
         """The cancel scopes of the links being served. They end before the archive is closed."""
         self.is_saved = True
         """False after a failed or cancelled `save`. The next round tries again."""
-        self.progress, self.failure = (0, 0), ""
+        self.progress = (0, 0)
+        self.failure = ""
         """The progress of the release being written; why the last work or fetch failed."""
         self.use_releases(map(documents.read_release, state.releases.values()))
 
@@ -128,14 +132,16 @@ class Collection:
 
         If two sources offer a study, the one that has more of it is chosen. Either can withdraw it.
         """
-        self.releases |= {each.source: each for each in releases}
-        self.state.releases = {node.hex(): each.packed for node, each in self.releases.items()}
-        newest = [each for _, each in sorted(self.releases.items())]
-        self.withdrawn = frozenset(uid for each in newest for uid in each.release.withdrawn)
-        studies = [(each.source, study) for each in newest for study in each.release.offered]
+        self.releases |= {release.source: release for release in releases}
+        self.state.releases = {
+            node.hex(): release.packed for node, release in self.releases.items()
+        }
+        newest = [release for _, release in sorted(self.releases.items())]
+        self.withdrawn = frozenset(uid for signed in newest for uid in signed.release.withdrawn)
+        studies = [(signed.source, study) for signed in newest for study in signed.release.offered]
         self.offered = {
             study.study_uid: (source, study)
-            for source, study in sorted(studies, key=lambda each: each[1].instances)
+            for source, study in sorted(studies, key=lambda pair: pair[1].instances)
             if study.study_uid not in self.withdrawn
         }
 
@@ -195,7 +201,8 @@ class Collection:
 
     async def open_on(self, link: Link, *, news: bool = False) -> CollectionState:
         """Open the collection at the other end of a link."""
-        applied, is_ended = self.applied.get(link.peer, b""), self.state.is_ended
+        applied = self.applied.get(link.peer, b"")
+        is_ended = self.state.is_ended
         known = self.releases.get(link.peer)
         opening = partial(
             OpenCollection, self.signed, applied, news, is_ended,
@@ -273,7 +280,9 @@ class CollectionGate(Gate):
         return OpenStudy(study_uid, collection.executor, self._shared.transcoder)
 
     async def _pass_original(self, to: OtherMember, study_uid: str, event: Event | None) -> None:
-        collection, shared, original = self._collection, self._shared, self._original(study_uid)
+        collection = self._collection
+        shared = self._shared
+        original = self._original(study_uid)
         if original is None or to.node not in collection.definition.readers:
             raise Withheld
         key = collection.state.key
@@ -287,8 +296,9 @@ class CollectionGate(Gate):
     async def note_sent(self, study_uids: Iterable[str], reader: NodeId) -> None:
         """Remember durably that a reader may have these studies."""
         if new := {(uid, reader) for uid in study_uids} - self._sent:
-            insert, name = "INSERT OR IGNORE INTO sent VALUES (?, ?, ?)", self._collection.id
-            await self._store.execute_many(insert, [(name, *e) for e in new])
+            insert = "INSERT OR IGNORE INTO sent VALUES (?, ?, ?)"
+            name = self._collection.id
+            await self._store.execute_many(insert, [(name, *row) for row in new])
             self._sent |= new
 
 

@@ -114,7 +114,8 @@ class Collections(Registry):
         Raises:
             LocalFault: a value is missing or wrong.
         """
-        context, role = self._context, self._context.roster.members().get(self._context.node)
+        context = self._context
+        role = self._context.roster.members().get(self._context.node)
         if role is None or role.role not in (
             Role.MEMBER,
             *(() if community else [Role.RESEARCHER]),
@@ -138,7 +139,7 @@ class Collections(Registry):
             check_terms(definition.query)
         if definition.has_ended(self._today()):
             raise LocalFault("The end of the collection is in the past.", "Give a later --until.")
-        if any(each.definition.name.casefold() == name.strip().casefold() for each in self.all()):
+        if any(other.definition.name.casefold() == name.strip().casefold() for other in self.all()):
             raise LocalFault("A collection with this name already exists.", "Choose another one.")
         signed = sign(definition, context.stored_identity.identity, context.roster.mesh)
         collection = await self.add(State(signed, "accepted", is_notified=True))
@@ -147,8 +148,11 @@ class Collections(Registry):
         return collection
 
     def _clinic(self, name: str) -> NodeId:
-        context, names = self._context, self._context.names()
-        clinics = [n for n, each in context.roster.members().items() if each.role is Role.MEMBER]
+        context = self._context
+        names = self._context.names()
+        clinics = [
+            n for n, member in context.roster.members().items() if member.role is Role.MEMBER
+        ]
         for node in clinics:
             if context.is_listed(node, [name]) or names[node] == name:
                 return node
@@ -183,7 +187,8 @@ class Collections(Registry):
         Raises:
             LocalFault: another node has created it, unless it is a project whose reader has left.
         """
-        creator, members = collection.definition.creator, self._context.roster.members()
+        creator = collection.definition.creator
+        members = self._context.roster.members()
         if creator != self._context.node and (
             collection.definition.community or creator in members
         ):
@@ -253,7 +258,10 @@ class Collections(Registry):
                 await self.opt_outs.search(patient)
         views = await self.status.opt_outs([patient])
         with trio.move_on_after(RECEIPTS_S):
-            while any(v.waiting or any(e.deleted < e.studies for e in v.receipts) for v in views):
+            while any(
+                v.waiting or any(receipt.deleted < receipt.studies for receipt in v.receipts)
+                for v in views
+            ):
                 await trio.sleep(RECEIPTS_S / 20)
                 views = await self.status.opt_outs([patient])
         return views
@@ -300,7 +308,8 @@ class Collections(Registry):
 
     async def _round(self, collection: Collection) -> bool:
         """Update a collection once; return whether nothing is left to retry."""
-        state, definition = collection.state, collection.definition
+        state = collection.state
+        definition = collection.definition
         if state.is_ended:
             return not await self._carry_out_end(collection)
         is_done = False
@@ -335,7 +344,11 @@ class Collections(Registry):
 
     def waiting(self) -> list[Collection]:
         """The requests about which this clinic has not decided."""
-        return [each for each in self.all() if each.is_source and each.state.decision == "waiting"]
+        return [
+            collection
+            for collection in self.all()
+            if collection.is_source and collection.state.decision == "waiting"
+        ]
 
     def problems(self) -> Iterator[Problem]:
         for collection in self.all():
@@ -355,7 +368,8 @@ class Collections(Registry):
 
     def _problems_of(self, collection: Collection) -> Iterator[Problem]:
         definition = collection.definition
-        name, asker = definition.name, self._context.name_of(definition.creator)
+        name = definition.name
+        asker = self._context.name_of(definition.creator)
         if collection in self.waiting():
             yield Problem(
                 Health.FINE,

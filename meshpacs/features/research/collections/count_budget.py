@@ -95,7 +95,8 @@ def _normal_form(query: TextQuery, *, is_negated: bool) -> tuple[object, ...]:
     if isinstance(query, Not):
         return _normal_form(query.part, is_negated=not is_negated)
     if isinstance(query, Term):
-        sign, ranges = "-" if is_negated else "+", ranges_of(query)
+        sign = "-" if is_negated else "+"
+        ranges = ranges_of(query)
         if ranges and query.tag and vr_of(query.tag) in {*NUMBER_VRS, "AS", "DA"}:
             return sign, query.tag, *map(float, ranges[0])
         return sign, query.tag, phrases_of(query)
@@ -103,5 +104,7 @@ def _normal_form(query: TextQuery, *, is_negated: bool) -> tuple[object, ...]:
     forms = {_normal_form(part, is_negated=is_negated) for part in query.parts}
     if len(forms) == 1:
         return forms.pop()
-    operands = {each for form in forms for each in (form[1:] if form[0] == operator else [form])}
+    operands = {
+        operand for form in forms for operand in (form[1:] if form[0] == operator else [form])
+    }
     return operator, *sorted(operands, key=repr)

@@ -116,7 +116,8 @@ class Counts:
             LocalFault: no clinic would answer this query.
         """
         words = check_terms(text := clean_text(text))
-        context, outdated = self._context, self._context.outdated_members()
+        context = self._context
+        outdated = self._context.outdated_members()
         answers = await ask_members(
             context.connections,
             [node for node in context.other_archives() if node not in outdated],
@@ -126,7 +127,8 @@ class Counts:
         )
 
         def view(node: NodeId) -> CountView:
-            name, answer = context.name_of(node), answers.get(node, NoAnswer.UNSUPPORTED)
+            name = context.name_of(node)
+            answer = answers.get(node, NoAnswer.UNSUPPORTED)
             if isinstance(answer, NoAnswer):
                 is_old = answer is NoAnswer.UNSUPPORTED
                 return CountView(name, "unsupported" if is_old else "unreachable")
@@ -140,7 +142,7 @@ class Counts:
                 is_repeated=answer.is_repeated,
             )  # fmt: skip
 
-        return sorted(map(view, context.other_archives()), key=lambda each: each.clinic)
+        return sorted(map(view, context.other_archives()), key=lambda count: count.clinic)
 
     async def serve(self, link: Link) -> None:
         """Answer the one request of a link."""
@@ -159,7 +161,9 @@ class Counts:
 
     async def _count(self, asker: NodeId, text: str) -> Count:
         """Return the answer, once it is durable. No refusal depends on which patients match."""
-        context, config, store = self._context, self._context.config.config, self._registry.store
+        context = self._context
+        config = self._context.config.config
+        store = self._registry.store
         allowed = config.research_count_for
         member = context.roster.members().get(asker)
         if (
@@ -168,7 +172,8 @@ class Counts:
             or not ("*" in allowed or context.is_listed(asker, allowed))
         ):
             raise LocalFault("Its administrator has not named this node in research.count_for.")
-        words, query = sorted(check_terms(text)), parse_text(text)
+        words = sorted(check_terms(text))
+        query = parse_text(text)
         budget = CountBudget(
             asker,
             f"{datetime.fromtimestamp(context.clock.wall_s(), UTC):%Y-%m}",

@@ -153,13 +153,15 @@ class SignedRelease(Frozen):
 
     def with_withdrawal(self, packed: bytes) -> "SignedRelease":
         """Apply a signed withdrawal. Raises `PeerFault` unless it is one of this release."""
-        base, (signer, withdrawal) = self.base, _read(Withdrawal, unpack(Signed, packed))
+        base = self.base
+        (signer, withdrawal) = _read(Withdrawal, unpack(Signed, packed))
         if (signer, withdrawal.release) != (self.source, self.base_digest):
             raise PeerFault("A withdrawal belongs to another clinic or release.")
         gone = {*base.withdrawn, *withdrawal.withdrawn}
         release = Release(
             base.collection, withdrawal.number, withdrawal.at_us, base.clinic,
-            tuple(each for each in base.offered if each.study_uid not in gone), tuple(sorted(gone)),
+            tuple(study for study in base.offered if study.study_uid not in gone),
+            tuple(sorted(gone)),
         )  # fmt: skip
         both = pack(replace(unpack(Signed, self.packed), withdrawal=packed))
         digest = sha256(packed).digest()

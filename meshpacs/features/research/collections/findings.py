@@ -10,13 +10,13 @@ from meshpacs.node.erasure.views import Laboratories
 
 def opt_out_findings(view: OptOutView) -> Iterator[tuple[str, bool]]:
     """The readers of the patient's studies. Each finding says whether it needs attention."""
-    for each in view.receipts:
-        is_open = each.deleted != each.studies
+    for receipt in view.receipts:
+        is_open = receipt.deleted != receipt.studies
         received = phrase(
             "{reader} has received {studies} for {name}, and {has} the deletion.",
-            reader=each.reader,
-            studies=counted(each.studies, "study", "studies"),
-            name=each.collection,
+            reader=receipt.reader,
+            studies=counted(receipt.studies, "study", "studies"),
+            name=receipt.collection,
             has=phrase("has NOT yet confirmed" if is_open else "has confirmed"),
         )
         yield received, is_open

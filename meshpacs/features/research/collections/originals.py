@@ -26,7 +26,8 @@ class Originals(Component):
 
     def __post_init__(self) -> None:
         self._lock = threading.Lock()
-        self._archive, self._transaction = self._context.archive, -1
+        self._archive = self._context.archive
+        self._transaction = -1
         self._unchanged: dict[str, tuple[Original, Digest]] = {}
         """The originals that were unchanged at the last check, with the digests that notes use."""
 
@@ -35,11 +36,15 @@ class Originals(Component):
         with self._lock:
             self._trace(offers, key)
             self._forget_changed()
-            return [u for u, e in offers.items() if e.original and self._differs(e.original, key)]
+            return [
+                u
+                for u, offer in offers.items()
+                if offer.original and self._differs(offer.original, key)
+            ]
 
     def _trace(self, offers: Mapping[str, Offer], key: bytes) -> None:
         """Find the originals of studies that were released after the restored backup."""
-        if key and any(each.original is None for each in offers.values()):
+        if key and any(offer.original is None for offer in offers.values()):
             for uid in self._context.archive.study_uids():
                 offer = offers.get(Pseudonyms(key).uid(uid))
                 if offer and offer.original is None and (now := self._cohorts.original(uid, key)):
@@ -53,10 +58,12 @@ class Originals(Component):
             self._unchanged.clear()
         for uid in archive.studies_since(self._transaction) if self._unchanged else ():
             self._unchanged.pop(uid, None)
-        self._archive, self._transaction = archive, ended
+        self._archive = archive
+        self._transaction = ended
 
     def _differs(self, original: Original, key: bytes) -> bool:
-        uid, notes = original.study_uid, self._notes.table.notes
+        uid = original.study_uid
+        notes = self._notes.table.notes
         known = self._unchanged.get(uid)
         if known and known[0] is original and not notes.about(known[1], *WITHDRAWALS):
             return False

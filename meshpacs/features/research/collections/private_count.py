@@ -82,7 +82,8 @@ def discrete_laplace(epsilon: Fraction, random: Random) -> int:
             continue
         while _bernoulli_exp(1, 1, random):
             drawn += steps
-        size, is_negative = drawn // epsilon.numerator, random.randrange(2)
+        size = drawn // epsilon.numerator
+        is_negative = random.randrange(2)
         if size or not is_negative:  # else 0 would come twice as often
             return -size if is_negative else size
 

@@ -34,17 +34,19 @@ class PseudonymTables(Component):
     async def of_review(self, name: str) -> list[PseudonymRow]:
         """The patients in the review of an export, a case or a collection."""
         key, to, subjects = await self._reviews.allowed_subjects(name)
-        identities = {each.study_uid: each.patient for each in subjects}
+        identities = {subject.study_uid: subject.patient for subject in subjects}
 
         def sightings() -> Iterator[Sighting]:
             for uid, patients in self._patients(identities).items():
-                is_mixed = len({each.number for each in patients} - {""}) > 1
-                for each in patients:
+                is_mixed = len({patient.number for patient in patients} - {""}) > 1
+                for patient in patients:
                     is_corrected = (
                         isinstance(to, CollectionReader)
-                        and self._cohorts.identity(each) != identities[uid]
+                        and self._cohorts.identity(patient) != identities[uid]
                     )
-                    yield _sighting(uid, each, "" if is_mixed or is_corrected else identities[uid])
+                    yield _sighting(
+                        uid, patient, "" if is_mixed or is_corrected else identities[uid]
+                    )
 
         rows = await self._context.executor.read(table_rows, key, sightings())
         return await self._audited(f"review {name}", rows)
@@ -56,22 +58,22 @@ class PseudonymTables(Component):
                 "This clinic does not contribute studies to the collection.",
                 "Do this at a clinic that does; `meshpacs collection show NAME` lists them.",
             )
-        key, definition = collection.state.key, collection.definition
-        offers = [each for each in collection.state.offers.values() if not each.withdrawn]
+        key = collection.state.key
+        definition = collection.definition
+        offers = [offer for offer in collection.state.offers.values() if not offer.withdrawn]
         read = self._context.executor.read
         rows = await read(self._released, key, offers, definition.query) if key else []
         return await self._audited(f"collection {definition.name}", rows)
 
     def _released(self, key: bytes, offers: list[Offer], query: str) -> list[PseudonymRow]:
-        originals = self._patients(each.original.study_uid for each in offers if each.original)
-        sightings, absent = list(self._mixed(query)) if query else [], []
+        originals = self._patients(offer.original.study_uid for offer in offers if offer.original)
+        sightings = list(self._mixed(query)) if query else []
+        absent = []
         for offer in offers:
             if offer.original and self._cohorts.has_changed(offer.original, key):
                 continue  # it is about to be withdrawn
-            uid, pseudonym = (
-                offer.original.study_uid if offer.original else "",
-                offer.study.pseudonym,
-            )
+            uid = offer.original.study_uid if offer.original else ""
+            pseudonym = offer.study.pseudonym
             if uid not in originals:
                 absent.append(
                     PseudonymRow(
@@ -83,13 +85,15 @@ class PseudonymTables(Component):
                 continue
             patient = originals[uid][0]
             identity = self._cohorts.identity(patient)
-            is_current = Pseudonyms(key).patient(identity) == pseudonym  # else: a new issuer
+            # The pseudonym differs if the issuer has changed since the release.
+            is_current = Pseudonyms(key).patient(identity) == pseudonym
             sightings.append(_sighting(uid, patient, identity if is_current else pseudonym))
         return table_rows(key, sightings) + absent
 
     def _mixed(self, query: str) -> Iterator[Sighting]:
         """The matches that were received here, and are never released as they have two patients."""
-        archive, excluded = self._context.archive, self._cohorts.recipients.kept_from_research()
+        archive = self._context.archive
+        excluded = self._cohorts.recipients.kept_from_research()
         try:
             archive.text.prepare_search()
             matches = [uid for uid in archive.text.studies(query, ()) if uid not in excluded]
@@ -97,7 +101,7 @@ class PseudonymTables(Component):
             return
         for uid, study in archive.study_patients(matches).items():
             if study.received and len(study.records) > 1:
-                yield from (_sighting(uid, patient_in(each), "") for each in study.records)
+                yield from (_sighting(uid, patient_in(record), "") for record in study.records)
 
     def _patients(self, study_uids: Iterable[str]) -> Mapping[str, list[StudyPatient]]:
         found = self._context.archive.study_patients(study_uids)

@@ -32,7 +32,8 @@ async def ask_all(
     context: NodeContext, collection: Collection, nodes: Iterable[NodeId], *, news: bool = False
 ) -> dict[NodeId, CollectionState | NoAnswer]:
     """Open a collection at each given node that is another member."""
-    members, outdated = context.roster.members(), context.outdated_members()
+    members = context.roster.members()
+    outdated = context.outdated_members()
     others = [node for node in nodes if node != context.node and node in members]
     answers = await ask_members(
         context.connections,
@@ -68,7 +69,9 @@ class Readers:
             await self._delete_withdrawn(collection)
             if unsaved is not None:
                 raise unsaved
-            if changed := [n for n, e in collection.releases.items() if before[1].get(n) != e]:
+            if changed := [
+                n for n, release in collection.releases.items() if before[1].get(n) != release
+            ]:
                 await ask_all(self._context, collection, changed)  # serves as the receipt
         return NoAnswer.SILENT not in answers.values()
 
@@ -104,10 +107,11 @@ class Readers:
             collection.use_releases([signed])
 
     async def _delete_withdrawn(self, collection: Collection) -> None:
-        applied = {node: each.digest for node, each in collection.releases.items()}
+        applied = {node: release.digest for node, release in collection.releases.items()}
         if applied == collection.applied:
             return
-        withdrawn, archive = collection.withdrawn, collection.archive
+        withdrawn = collection.withdrawn
+        archive = collection.archive
         for tell in self._registry.on_withdrawn if withdrawn else ():
             await tell(collection, withdrawn)
         here, staged = await collection.executor.read(
@@ -138,10 +142,11 @@ class Readers:
         collection.failure = ""
 
         async def fetch_from(source: NodeId) -> None:
-            failures, failed = 0, collection.failed_fetches
+            failures = 0
+            failed = collection.failed_fetches
             # Those that have failed come last, or a few of them would hold up all others.
             for uid, (holder, study) in sorted(
-                collection.offered.items(), key=lambda each: failed[each[0]]
+                collection.offered.items(), key=lambda item: failed[item[0]]
             ):
                 if collection.worker.is_woken or failures == FAILURES:
                     return
@@ -150,7 +155,8 @@ class Readers:
                         await self.fetch(collection, uid)
                         failures = 0
                     except MeshError as fault:
-                        collection.failure, failures = fault.what, failures + 1
+                        collection.failure = fault.what
+                        failures = failures + 1
                         failed[uid] += 1
 
         async with trio.open_nursery() as nursery:
@@ -195,7 +201,8 @@ class Readers:
 
     async def _set_own_aside(self, collection: Collection, study: OfferedStudy) -> None:
         """Keep the reader's own instances, such as segmentations, while a study is replaced."""
-        uid, folder = study.study_uid, collection.folder / _aside(study.study_uid)
+        uid = study.study_uid
+        folder = collection.folder / _aside(study.study_uid)
         if own := await collection.executor.read(collection.archive.own_entries, uid):
             opened = await collection.gate.open(LocalUser(), uid, None)
             await collection.executor.write(opened.export, folder, own)

@@ -45,8 +45,10 @@ class Registry(ABC):
 
     def all(self) -> tuple[Collection, ...]:
         """All collections, the newest first."""
-        current = (each for each in self.by_id.values() if not each.state.is_ended)
-        return tuple(sorted(current, key=lambda each: -each.definition.created_us))
+        current = (
+            collection for collection in self.by_id.values() if not collection.state.is_ended
+        )
+        return tuple(sorted(current, key=lambda collection: -collection.definition.created_us))
 
     def get(self, name: str) -> Collection:
         """A collection by its name, or by at least 8 characters of its id.
@@ -55,12 +57,18 @@ class Registry(ABC):
             LocalFault: there is none, or two have this name.
         """
         name = name.strip().casefold()
-        found = [each for each in self.all() if len(name) >= 8 and each.id.startswith(name)]
-        found = found or [each for each in self.all() if each.definition.name.casefold() == name]
+        found = [
+            collection
+            for collection in self.all()
+            if len(name) >= 8 and collection.id.startswith(name)
+        ]
+        found = found or [
+            collection for collection in self.all() if collection.definition.name.casefold() == name
+        ]
         if len(found) == 1:
             return found[0]
         if found:
-            ids = ", ".join(each.id[:8] for each in found)
+            ids = ", ".join(collection.id[:8] for collection in found)
             raise LocalFault("Several collections have this name.", "Use an id: {ids}.").format(
                 ids=ids
             )
@@ -70,7 +78,7 @@ class Registry(ABC):
         """Open the stored collections."""
         home = self.shared.context.home
         with suppress(OSError):
-            self.unopened = {each.name for each in await trio.Path(home.collections).glob("*/")}
+            self.unopened = {folder.name for folder in await trio.Path(home.collections).glob("*/")}
         if not home.collections_file.exists():
             return
         for (packed,) in await self.store.execute("SELECT state FROM collections"):
@@ -104,7 +112,8 @@ class Registry(ABC):
             state = msgspec.msgpack.decode(packed, type=State)
         except msgspec.DecodeError:
             raise Damaged("A collection's record is damaged.", "Restore a backup.") from None
-        folder, config = context.home.collections, context.config.config
+        folder = context.home.collections
+        config = context.config.config
         with disk_faults(folder):
             await trio.to_thread.run_sync(make_folder, folder)
         executor = await ArchiveExecutor.open(

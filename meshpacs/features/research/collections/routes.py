@@ -21,7 +21,9 @@ async def _count(collections: Collections, *, query: str) -> object:
 @ROUTES.add("GET /v1/collections")
 async def _list(collections: Collections) -> object:
     report = collections.status.collection
-    return {"collections": [await report(each, matches=False) for each in collections.all()]}
+    return {
+        "collections": [await report(collection, matches=False) for collection in collections.all()]
+    }
 
 
 @ROUTES.add("POST /v1/collections/new")

@@ -29,11 +29,13 @@ class SentStudies(Component):
     _exchange: NoteExchange
 
     def __post_init__(self) -> None:
-        self._context, self._store = self._registry.shared.context, self._exchange.store
+        self._context = self._registry.shared.context
+        self._store = self._exchange.store
 
     async def of(self, collection: Collection) -> Sent:
         """Each study sent to a reader, even in part, and whether its deletion is confirmed."""
-        select, state = "SELECT study_uid, reader FROM sent WHERE collection = ?", collection.state
+        select = "SELECT study_uid, reader FROM sent WHERE collection = ?"
+        state = collection.state
         rows = await self._registry.store.execute(select, collection.id)
         return [
             (offer, reader, 0 < offer.withdrawn <= state.receipts.get(reader.hex(), 0))
@@ -45,13 +47,18 @@ class SentStudies(Component):
         self, study_uids: Some[str], *, is_planned: bool = False
     ) -> dict[str, Laboratories]:
         """The readers that must delete each study, or would if its erasure `is_planned`."""
-        sent = {each: await self.of(each) for each in self._registry.all() if study_uids}
+        sent = {
+            collection: await self.of(collection)
+            for collection in self._registry.all()
+            if study_uids
+        }
 
         def read() -> dict[str, Laboratories]:
             owing: dict[str, set[str]] = {uid: set() for uid in study_uids}
             for collection, rows in sent.items():
                 for offer, reader, is_deleted in rows:
-                    original, key = offer.original, collection.state.key
+                    original = offer.original
+                    key = collection.state.key
                     if is_deleted or original is None or original.study_uid not in owing:
                         continue
                     if is_planned or offer.withdrawn or self._cohorts.has_changed(original, key):
@@ -72,9 +79,9 @@ class SentStudies(Component):
                 "No confirmation yet from {names} of deletions in the collection {name}.",
                 "That node deletes the studies when it is online. If it stays off, ask its "
                 "operator.",
-            ).format(name=each.definition.name, names=", ".join(owing))
-            for each in self._registry.all()
-            if (owing := await self.owing(each))
+            ).format(name=collection.definition.name, names=", ".join(owing))
+            for collection in self._registry.all()
+            if (owing := await self.owing(collection))
         ]
 
     async def owing(self, collection: Collection) -> tuple[str, ...]:
@@ -89,20 +96,24 @@ class SentStudies(Component):
 
     def _notes(self) -> list[SignedNote]:
         notes = self._store.table.notes
-        return [each for each in notes.all(Act.RELEASED) if not notes.ends(each)]
+        return [note for note in notes.all(Act.RELEASED) if not notes.ends(note)]
 
     def readers_of(self, source: NodeId) -> tuple[str, ...]:
         """The readers to which a member has released studies."""
-        return self._names(each.note.about for each in self._notes() if each.note.by == source)
+        return self._names(
+            signed.note.about for signed in self._notes() if signed.note.by == source
+        )
 
     def unreachable(self, study_uids: Some[str]) -> tuple[str, ...]:
         """The readers of the former owners of these studies. For worker threads."""
-        former = [each.note for each in self._notes() if self._store.has_left(NodeId(each.note.by))]
+        former = [
+            signed.note for signed in self._notes() if self._store.has_left(NodeId(signed.note.by))
+        ]
         if not former or not study_uids:
             return ()
         owners = {node for uid in study_uids for node in self._cohorts.ownership.ever_owned_by(uid)}
         was_ours = self._cohorts.opt_outs.resolver.is_this_clinic
-        return self._names(each.about for each in former if each.by in owners or was_ours(each.by))
+        return self._names(note.about for note in former if note.by in owners or was_ours(note.by))
 
     async def sign(self, collection: Collection, *, is_ended: bool = False) -> None:
         """Sign and end notes, so that one is open for each reader of this source's studies.
@@ -110,22 +121,27 @@ class SentStudies(Component):
         A reader counts while it has studies of the collection from this source, or can get them.
         The notes tell a successor which readers there are.
         """
-        node, offers = self._context.node, collection.state.offers.values()
+        node = self._context.node
+        offers = collection.state.offers.values()
         if not offers:  # even if they were lost, so no note is ended
             return
         readers: set[bytes] = set()
         if not is_ended:
-            if all(each.withdrawn for each in offers):
+            if all(offer.withdrawn for offer in offers):
                 rows = await self.of(collection)
-                readers.update(each for _, each, is_gone in rows if not is_gone)
+                readers.update(reader for _, reader, is_gone in rows if not is_gone)
             else:
                 readers.update({*collection.definition.readers} - {node})
         name = hashlib.sha256(collection.id.encode()).digest()[:8]
-        own = [each for each in self._notes() if (each.note.by, each.note.sealed) == (node, name)]
-        for reader in sorted(readers.difference(each.note.about for each in own)):
+        own = [
+            signed
+            for signed in self._notes()
+            if (signed.note.by, signed.note.sealed) == (node, name)
+        ]
+        for reader in sorted(readers.difference(signed.note.about for signed in own)):
             await self._store.write(Act.RELEASED, Digest(reader), sealed=name)
             self._exchange.contact()
-        for each in own:
-            if each.note.about not in readers:
-                await self._store.write(Act.END, each.digest)
+        for signed in own:
+            if signed.note.about not in readers:
+                await self._store.write(Act.END, signed.digest)
                 self._exchange.contact()

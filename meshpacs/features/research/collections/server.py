@@ -65,7 +65,8 @@ class CollectionServer:
                 collection.links.discard(scope)
 
     async def _open(self, link: Link) -> tuple[Collection | None, CollectionState]:
-        message, collection = None, None
+        message = None
+        collection = None
         with trio.move_on_after(IDLE_S):
             message = await link.receive()
         if not isinstance(message, OpenCollection):
@@ -84,7 +85,8 @@ class CollectionServer:
 
     async def _find(self, peer: NodeId, message: OpenCollection) -> Collection | None:
         """The collection that a member opens, which may be new here; None if it has ended."""
-        context, registry = self._context, self._registry
+        context = self._context
+        registry = self._registry
         name, definition = read_definition(message.definition)
         parties = (*definition.sources, *definition.readers)
         if peer not in parties or context.node not in parties:
@@ -117,9 +119,10 @@ class CollectionServer:
         if not definition.community:
             check_terms(definition.query)
         waiting = [
-            each
-            for each in self._registry.all()
-            if each.definition.creator == creator.node and each.state.decision != "accepted"
+            collection
+            for collection in self._registry.all()
+            if collection.definition.creator == creator.node
+            and collection.state.decision != "accepted"
         ]
         if len(waiting) >= MAX_WAITING_COLLECTIONS:
             raise LocalFault("{n} of this requester's collections are pending or declined.").format(
@@ -129,7 +132,9 @@ class CollectionServer:
     async def _state(
         self, collection: Collection, peer: NodeId, message: OpenCollection
     ) -> CollectionState:
-        context, state, definition = self._context, collection.state, collection.definition
+        context = self._context
+        state = collection.state
+        definition = collection.definition
         if message.news:
             collection.worker.wake()
         if not collection.is_source:
@@ -147,7 +152,7 @@ class CollectionServer:
             if state.receipts.get(peer.hex()) != number:
                 state.receipts[peer.hex()] = number
                 await collection.save()
-                if all(each.withdrawn for each in state.offers.values()):
+                if all(offer.withdrawn for offer in state.offers.values()):
                     collection.worker.wake()  # to end the note about this reader
         async with collection.changing:  # a release is sent once it is durable
             if message.base is None:

@@ -35,7 +35,8 @@ class Signer(Component):
 
     def check_readable(self, collection: Collection, added: Iterable[OfferedStudy]) -> None:
         """Raise `LocalFault` if a reader could not read a release with these further studies."""
-        members, readers = self._context.roster.members(), collection.definition.readers
+        members = self._context.roster.members()
+        readers = collection.definition.readers
         older = [
             node
             for node in readers
@@ -59,8 +60,11 @@ class Signer(Component):
         if (own := collection.releases.get(self._context.node)) is None:
             await collection.save()
             return
-        offers, now = collection.state.offers, self._context.clock.wall()
-        uids = tuple(e.study_uid for e in own.base.offered if offers[e.study_uid].withdrawn)
+        offers = collection.state.offers
+        now = self._context.clock.wall()
+        uids = tuple(
+            study.study_uid for study in own.base.offered if offers[study.study_uid].withdrawn
+        )
         withdrawal = Withdrawal(own.base_digest, next_number(collection), now, uids)
         await self._issue(collection, own.with_withdrawal(self._sign(withdrawal)))
 
@@ -71,13 +75,14 @@ class Signer(Component):
                 await self._issue(collection, read_release(self._sign(own.release)))
 
     def _release(self, collection: Collection, added: Iterable[OfferedStudy] = ()) -> Release:
-        context, new = self._context, {each.study_uid: Offer(each, None) for each in added}
+        context = self._context
+        new = {study.study_uid: Offer(study, None) for study in added}
         offers = sorted((collection.state.offers | new).items())
         return Release(
             collection.id, next_number(collection), context.clock.wall(),
             context.config.config.name,
-            tuple(each.study for _, each in offers if not each.withdrawn),
-            tuple(uid for uid, each in offers if each.withdrawn),
+            tuple(offer.study for _, offer in offers if not offer.withdrawn),
+            tuple(uid for uid, offer in offers if offer.withdrawn),
         )  # fmt: skip
 
     def _sign(self, document: Release | Withdrawal) -> bytes:

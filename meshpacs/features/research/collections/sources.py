@@ -74,7 +74,8 @@ class Sources:
         A project's first source makes it, and so does every source of a community. It is derived
         from a signature that nobody else sees, so it survives the loss of a disk.
         """
-        context, definition = self._context, collection.definition
+        context = self._context
+        definition = collection.definition
         if not collection.state.key and (
             definition.community or definition.sources[0] == context.node
         ):
@@ -113,7 +114,8 @@ class Sources:
                 "Only a community can be accepted.",
                 "`meshpacs collection review NAME` begins a release.",
             )
-        collection.state.decision, collection.state.reason = "accepted", ""
+        collection.state.decision = "accepted"
+        collection.state.reason = ""
         await self.key(collection)
         self._note(collection, "accepted", Event.CHANGED)
         collection.has_news = True
@@ -128,7 +130,10 @@ class Sources:
                 "Declining needs a reason.", "The requester sees it, so do not name a patient."
             )
         state = collection.state
-        state.decision, state.reason, state.work, state.prepared = "declined", reason, "", {}
+        state.decision = "declined"
+        state.reason = reason
+        state.work = ""
+        state.prepared = {}
         count = await self.withdraw(collection, list(state.offers))
         await collection.save()
         await self._remove_unreleased(collection)
@@ -162,7 +167,8 @@ class Sources:
         found = self.cohorts.matching(collection.definition.query)
         if (pseudonyms := collection.pseudonyms) is None:
             return found
-        here, offers = set(collection.archive.study_uids()), collection.state.offers.copy()
+        here = set(collection.archive.study_uids())
+        offers = collection.state.offers.copy()
         counts = self._context.archive.instance_counts(found)
 
         def is_new(original: str) -> bool:
@@ -212,7 +218,7 @@ class Sources:
                 "Nothing was released: all studies are left out.", "The review says why."
             )
         if review and (pseudonyms := collection.pseudonyms):  # before hours of work
-            uids = (pseudonyms.uid(each.study_uid) for each in review.series if not each.why)
+            uids = (pseudonyms.uid(series.study_uid) for series in review.series if not series.why)
             self.signer.check_readable(collection, map(_placeholder, uids))
         self._check_idle(collection)
         await self._begin(collection, "releasing")
@@ -232,7 +238,9 @@ class Sources:
             ).format(limit=MAX_COLLECTION_STUDIES)
 
     async def _begin(self, collection: Collection, work: Work) -> None:
-        collection.state.work, collection.failure, collection.progress = work, "", (0, 0)
+        collection.state.work = work
+        collection.failure = ""
+        collection.progress = (0, 0)
         with trio.CancelScope(shield=True):
             try:
                 await self._forget_written(collection)
@@ -246,7 +254,9 @@ class Sources:
 
     async def continue_work(self, collection: Collection) -> None:
         """Do the work that the state names, even after a restart."""
-        state, name, work = collection.state, review_name(collection), collection.state.work
+        state = collection.state
+        name = review_name(collection)
+        work = collection.state.work
         try:
             if work != "releasing":
                 await self._remove_unreleased(collection)
@@ -260,7 +270,8 @@ class Sources:
             else:
                 await self.release(collection, name, (await self._reviews.subjects(name))[1])
                 await self._reviews.discard(name, keep_decisions=True)
-                state.work, state.prepared = "", {}
+                state.work = ""
+                state.prepared = {}
             await collection.save()
         except Exception as error:  # the work ends, or an odd study would stop it again and again
             collection.failure = str(fault := fault_of(error))
@@ -293,14 +304,15 @@ class Sources:
         """
         select = "SELECT study_uid, offer FROM written WHERE collection = ?"
         pseudonyms = Pseudonyms(await self.key(collection))
-        self._check_size(collection, (each.study_uid for each in subjects))
+        self._check_size(collection, (subject.study_uid for subject in subjects))
         async with collection.releasing:
             if collection.definition.community:  # nothing continues a case after a restart
                 await self._forget_written(collection)
             rows = await self._registry.store.execute(select, collection.id)
             offers = {uid: msgspec.msgpack.decode(offer, type=Offer) for uid, offer in rows}
             for done, subject in enumerate(subjects):
-                collection.progress, uid = (done, len(subjects)), pseudonyms.uid(subject.study_uid)
+                collection.progress = (done, len(subjects))
+                uid = pseudonyms.uid(subject.study_uid)
                 if uid not in offers and (
                     offer := await self._write(collection, review, subject, pseudonyms, extra)
                 ):
@@ -322,20 +334,21 @@ class Sources:
                     raise LocalFault(
                         "Nothing was released: all studies are left out.", "The review says why."
                     )
-                self.signer.check_readable(collection, (each.study for each in offers.values()))
+                self.signer.check_readable(collection, (offer.study for offer in offers.values()))
                 state = collection.state
                 state.offers |= offers
-                state.decision, state.reason = "accepted", ""
+                state.decision = "accepted"
+                state.reason = ""
                 await self.signer.sign_release(collection)
             await self._forget_written(collection)
-        for original in filter(None, (each.original for each in offers.values())):
+        for original in filter(None, (offer.original for offer in offers.values())):
             self._note(collection, "released, pseudonymised", Event.EXPORTED, original.study_uid)
         return len(offers)
 
     def _deleted(self, offers: dict[str, Offer]) -> list[str]:
         """The offered studies whose originals have left the archive since they were written."""
-        uids = {each.original.study_uid: uid for uid, each in offers.items() if each.original}
-        return [uids[each] for each in self._context.archive.absent_studies(list(uids))]
+        uids = {offer.original.study_uid: uid for uid, offer in offers.items() if offer.original}
+        return [uids[uid] for uid in self._context.archive.absent_studies(list(uids))]
 
     async def _forget_written(self, collection: Collection) -> None:
         await self._registry.store.execute(
@@ -351,18 +364,17 @@ class Sources:
         extra: Extra | None,
     ) -> Offer | None:
         """Write one de-identified study; None if nothing of it may leave the clinic."""
-        cohorts, source_uid, uid = (
-            self.cohorts,
-            subject.study_uid,
-            pseudonyms.uid(subject.study_uid),
-        )
+        cohorts = self.cohorts
+        source_uid = subject.study_uid
+        uid = pseudonyms.uid(subject.study_uid)
         patient, original = await self._context.executor.read(
             lambda: (
                 cohorts.eligible([source_uid]).get(source_uid),
                 cohorts.original(source_uid, collection.state.key),
             )
         )
-        former, first = collection.state.offers.get(uid), list[bytes]()
+        former = collection.state.offers.get(uid)
+        first = list[bytes]()
         if patient is None or cohorts.identity(patient) != subject.patient:  # it was corrected
             return None
         if former is not None and former.is_blocked:
@@ -401,7 +413,8 @@ class Sources:
     async def withdraw(self, collection: Collection, study_uids: Iterable[str]) -> int:
         """Tell the readers to delete these released studies. Returns how many were offered."""
         async with collection.changing:
-            known, number = collection.state.offers, next_number(collection)
+            known = collection.state.offers
+            number = next_number(collection)
             offers = [known[uid] for uid in study_uids if uid in known and not known[uid].withdrawn]
             for offer in offers:
                 offer.withdrawn = number
@@ -432,15 +445,20 @@ class Sources:
                 collection.refreshes_done = wanted
 
     async def _refresh(self, collection: Collection) -> None:
-        if offers := {u: e for u, e in collection.state.offers.items() if not e.withdrawn}:
+        if offers := {
+            u: offer for u, offer in collection.state.offers.items() if not offer.withdrawn
+        }:
             # In two steps, so that a damaged list of opt-outs does not hold up an erasure.
             for find in (self._changed, self._excluded):
                 ended = await self._context.executor.read(find, collection, offers)
                 await self.withdraw(collection, ended)
         async with collection.changing:
             # 0.3.0 could sign nothing more after a release of over 300 studies had failed.
-            number, known = next_number(collection), collection.state.offers
-            if any(e.withdrawn == number and u in collection.offered for u, e in known.items()):
+            number = next_number(collection)
+            known = collection.state.offers
+            if any(
+                offer.withdrawn == number and u in collection.offered for u, offer in known.items()
+            ):
                 await self.signer.sign_withdrawal(collection)
 
     def _changed(self, collection: Collection, offers: dict[str, Offer]) -> list[str]:
@@ -453,15 +471,19 @@ class Sources:
         # A missing consent only withholds: it may have been lost. Its withdrawal is a restriction.
         refused = cohorts.recipients.studies(No.OPTED_OUT, No.RESTRICTED, No.UNRELEASED)
         excluded = AnyOf(refused, absent)
-        return [u for u, e in offers.items() if e.original and e.original.study_uid in excluded]
+        return [
+            u
+            for u, offer in offers.items()
+            if offer.original and offer.original.study_uid in excluded
+        ]
 
     def absent_of(
         self, collection: Collection, offers: Iterable[Offer], numbers: Some[str]
     ) -> set[str]:
         """The originals with these Patient IDs that are not here any more. For threads."""
         wanted = {keyed(collection.state.key, number) for number in numbers}
-        originals = filter(None, (each.original for each in offers))
-        uids = [each.study_uid for each in originals if each.number in wanted]
+        originals = filter(None, (offer.original for offer in offers))
+        uids = [original.study_uid for original in originals if original.number in wanted]
         return set(self._context.archive.absent_studies(uids))
 
     async def withdraw_deleted(self, study: RemovedStudy) -> None:
@@ -476,12 +498,15 @@ class Sources:
 
     async def catch_up(self, collection: Collection, packed: bytes, reader: NodeId) -> None:
         """After a restore, learn from a reader what this node has released since the backup."""
-        newer, state = read_release(packed), collection.state
+        newer = read_release(packed)
+        state = collection.state
         if (newer.source, newer.release.collection) != (self._context.node, collection.id):
             raise PeerFault("It has returned a release that is not this node's.")
         await self.key(collection)
         if not collection.definition.community:  # a project's reader fetches all
-            await collection.gate.note_sent((e.study_uid for e in newer.release.offered), reader)
+            await collection.gate.note_sent(
+                (study.study_uid for study in newer.release.offered), reader
+            )
         async with collection.changing:
             if newer.digest.hex() in state.issued:
                 return
@@ -496,7 +521,8 @@ class Sources:
             for uid in newer.release.withdrawn:
                 offer = state.offers.setdefault(uid, Offer(_placeholder(uid), None))
                 if not offer.withdrawn:
-                    offer.withdrawn, offer.is_blocked = newer.release.number, True
+                    offer.withdrawn = newer.release.number
+                    offer.is_blocked = True
             state.decision = "accepted" if state.decision == "waiting" else state.decision
             await self.signer.sign_release(collection)
         if state.decision == "declined":

@@ -37,9 +37,11 @@ class CollectionStatusReporter:
 
     async def collection(self, collection: Collection, *, matches: bool = True) -> CollectionView:
         """The view of a collection. Only with `matches` does a source search its archive."""
-        context, definition = self._context, collection.definition
+        context = self._context
+        definition = collection.definition
         others = [n for n in definition.sources if n != context.node and collection.is_reader]
-        own, failure = None, collection.failure
+        own = None
+        failure = collection.failure
         if collection.is_source:
             found: tuple[int, int, tuple[str, ...], bool] = 0, 0, (), False
             if matches and not definition.community:
@@ -76,12 +78,13 @@ class CollectionStatusReporter:
             is_silent=node in collection.silent,
             release=signed.release.number if signed else 0,
             studies=len(taken),
-            fetched=sum(collection.complete.get(each.study_uid) == each.root for each in taken),
+            fetched=sum(collection.complete.get(study.study_uid) == study.root for study in taken),
             withdrawn=len(signed.release.withdrawn) if signed else 0,
         )
 
     def _matches(self, collection: Collection) -> tuple[int, int, tuple[str, ...], bool]:
-        found, index = self._sources.new_matches(collection), self._context.archive.text
+        found = self._sources.new_matches(collection)
+        index = self._context.archive.text
         patients = set(map(self._sources.cohorts.identity, found.values()))
         words = check_terms(collection.definition.query)
         rare = tuple(sorted(words - index.frequent(words)))
@@ -97,7 +100,7 @@ class CollectionStatusReporter:
         is_partial: bool,
     ) -> OwnPartView:
         state = collection.state
-        withdrawn = sum(bool(each.withdrawn) for each in state.offers.values())
+        withdrawn = sum(bool(offer.withdrawn) for offer in state.offers.values())
         done, total = await self._sources.progress(collection)
         return OwnPartView(
             decision=state.decision,
@@ -121,22 +124,36 @@ class CollectionStatusReporter:
         """All opt-outs, the newest first, or those of some Patient IDs."""
         opt_outs = self._sources.cohorts.opt_outs
         found = await self._context.executor.read(opt_outs.read)
-        wanted = {patient for each in of or () for patient in (each, *found.covering(each))}
-        chosen = [e for e in reversed(opt_outs.entries()) if of is None or e.patient in wanted]
-        sent = {each: await self._sent.of(each) for each in self._registry.all()} if chosen else {}
+        wanted = {
+            patient
+            for patient_id in of or ()
+            for patient in (patient_id, *found.covering(patient_id))
+        }
+        chosen = [
+            entry for entry in reversed(opt_outs.entries()) if of is None or entry.patient in wanted
+        ]
+        sent = (
+            {collection: await self._sent.of(collection) for collection in self._registry.all()}
+            if chosen
+            else {}
+        )
 
         def read() -> list[OptOutView]:
-            studies, numbers = defaultdict(set), defaultdict(set)
+            studies = defaultdict(set)
+            numbers = defaultdict(set)
             for uid, patients in (*found.patients.items(), *found.foreign.items()):
                 for patient in patients:
                     studies[patient].add(uid)
-            for each, patient in chain.from_iterable(found.ids.values()):
-                numbers[patient].add(each.number)
+            for patient_id, patient in chain.from_iterable(found.ids.values()):
+                numbers[patient].add(patient_id.number)
             uids = set[str]().union(*studies.values())
-            rows = {each: self._rows_of(each, sent[each], uids, found.ids) for each in sent}
+            rows = {
+                collection: self._rows_of(collection, sent[collection], uids, found.ids)
+                for collection in sent
+            }
             return [
-                self._opt_out(each, numbers[each.patient], studies[each.patient], found, rows)
-                for each in chosen
+                self._opt_out(entry, numbers[entry.patient], studies[entry.patient], found, rows)
+                for entry in chosen
             ]
 
         return await self._context.executor.read(read)
@@ -157,14 +174,17 @@ class CollectionStatusReporter:
         found: Coverage,
         sent: Mapping[Collection, Sent],
     ) -> OptOutView:
-        context, own = self._context, [uid for uid in studies if uid in found.studies]
+        context = self._context
+        own = [uid for uid in studies if uid in found.studies]
         owners = [self._sources.cohorts.ownership.remaining_owners(uid) for uid in studies]
-        received, deleted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
+        received = Counter[tuple[str, str]]()
+        deleted = Counter[tuple[str, str]]()
         for collection, rows in sent.items():
             for _, reader, is_deleted in self._rows_of(collection, rows, studies, numbers):
                 key = collection.definition.name, context.name_of(reader)
                 received[key] += 1
-                deleted[key] += is_deleted
+                if is_deleted:
+                    deleted[key] += 1
         waiting, unsupporting = self._sources.cohorts.opt_outs.unbound(own)
         return OptOutView(
             patient=entry.patient,
@@ -173,7 +193,7 @@ class CollectionStatusReporter:
             names=context.archive.patient_names(own),
             studies=len(own),
             other_owners=tuple(
-                sorted({context.name_of(n) for each in owners for n in each - {context.node}})
+                sorted({context.name_of(n) for nodes in owners for n in nodes - {context.node}})
             ),
             receipts=tuple(Receipt(*key, n, deleted[key]) for key, n in received.items()),
             waiting=waiting,

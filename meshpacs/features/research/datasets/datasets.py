@@ -33,7 +33,11 @@ class Datasets:
     def all(self) -> list[Collection]:
         """This node's projects, and the communities that it has accepted."""
         collections = self._collections.all()
-        return [e for e in collections if e.is_reader and e.state.decision == "accepted"]
+        return [
+            collection
+            for collection in collections
+            if collection.is_reader and collection.state.decision == "accepted"
+        ]
 
     def open(self, name: str, *, is_administrator: bool = False) -> CollectionStudies:
         """A collection that this node reads. An administrator also sees what a clinic releases.
@@ -76,12 +80,14 @@ class Datasets:
             # Checked in the transaction, so that no label outlives a withdrawal.
             study_of = {series: study for series, study in found if study in collection.offered}
             _check_known(wanted, study_of)
-            before, now = con.total_changes, Labels()
+            before = con.total_changes
+            now = Labels()
             of_series = "FROM labels WHERE collection = ? AND study_uid = ? AND series_uid = ?"
             for series_uid, labels in wanted.items():
                 place = collection.id, study_of[series_uid], series_uid
                 for key, typed in labels.items():
-                    row, value = (*place, checked_key(key)), checked_value(typed)
+                    row = (*place, checked_key(key))
+                    value = checked_value(typed)
                     if value:
                         con.execute(
                             "INSERT INTO labels VALUES (?1, ?2, ?3, ?4, ?5)"

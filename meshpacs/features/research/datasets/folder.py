@@ -40,7 +40,8 @@ from meshpacs.features.research.datasets.views import (
     VerificationView,
 )
 
-SUMS, JOURNAL = "SHA256SUMS", ".unfinished"
+SUMS = "SHA256SUMS"
+JOURNAL = ".unfinished"
 
 _NAME = r"/\w[\w.-]*"
 _IMAGE = re.compile(rf"({RELEASED}|{DERIVED})({_NAME}){{4}}\.dcm", re.ASCII)
@@ -63,7 +64,9 @@ def _hash(file: Path) -> _Hashed | None:
     """Hash a file; None if it does not exist."""
     if not file.is_file():
         return None
-    whole, leaves, meta = sha256(), LeafDigests(), None
+    whole = sha256()
+    leaves = LeafDigests()
+    meta = None
     with file.open("rb") as opened:
         piece = opened.read(LEAF_BYTES)
         with suppress(Refused):
@@ -72,7 +75,8 @@ def _hash(file: Path) -> _Hashed | None:
         while piece:
             whole.update(piece)
             leaves.update(memoryview(piece)[skipped:])
-            piece, skipped = opened.read(LEAF_BYTES), 0
+            piece = opened.read(LEAF_BYTES)
+            skipped = 0
     if meta is None:
         return _Hashed(whole.hexdigest(), None)
     entry = InstanceEntry(meta.media_uid, "", "", "", meta.transfer_syntax, 0, leaves.finish()[1])
@@ -131,8 +135,10 @@ def export(
         MeshError: the disk is full or failing, or the node has stopped.
     """
     lists = write_lists(signed, series)
-    roots = {f"{study_folder(e)}/{name}": root for e in series for name, root in e.files.items()}
-    uids = {folder_name(each.study_uid): each.study_uid for each in series}
+    roots = {
+        f"{study_folder(row)}/{name}": root for row in series for name, root in row.files.items()
+    }
+    uids = {folder_name(row.study_uid): row.study_uid for row in series}
     withdrawn = set(map(folder_name, signed.withdrawn))
     with disk_faults(folder):
         earlier = _begin(folder, lists, roots)
@@ -144,7 +150,8 @@ def export(
             or (_study_of(path) in uids and path.startswith(RELEASED))
         }
         removed = sum(_remove(folder, path) for path in sorted(gone))
-        digests, written = dict[str, str](), 0
+        digests = dict[str, str]()
+        written = 0
         for name, paths in groupby(sorted(roots, key=_study_of), _study_of):
             wanted = {path: roots[path] for path in paths}
             written += _write_study(folder, uids[name], wanted, earlier, digests, open_tar)
@@ -168,7 +175,7 @@ def export(
         files=len(roots),
         written=written,
         removed=removed,
-        not_fetched=tuple(sorted({each.study_uid for each in signed.offered} - {*uids.values()})),
+        not_fetched=tuple(sorted({study.study_uid for study in signed.offered} - {*uids.values()})),
         left_behind=tuple(sorted(left)),
         set_aside=tuple(filter(None, aside)),
         digest=sha256(_sums(digests)).hexdigest(),
@@ -197,8 +204,8 @@ def _begin(folder: Path, lists: Mapping[str, bytes], paths: Iterable[str]) -> di
 def _remove(folder: Path, path: str) -> bool:
     file = folder / path
     was_there = file.is_file()
-    for each in (file, _part(file)):
-        remove_file(each, missing_ok=True)
+    for version in (file, _part(file)):
+        remove_file(version, missing_ok=True)
     with suppress(OSError):  # the folder has other files
         for parent in file.parents[:4]:
             parent.rmdir()
@@ -247,7 +254,8 @@ def _write_list(
     folder: Path, path: str, content: bytes, earlier: Mapping[str, str], digests: dict[str, str]
 ) -> str:
     """Write a list file. If the user has edited it, rename that first and return the new name."""
-    file, aside = folder / path, ""
+    file = folder / path
+    aside = ""
     digests[path] = sha256(content).hexdigest()
     found = None if path.startswith("signed/") else _hash(file)
     if found and found.digest not in (digests[path], earlier.get(path)):
@@ -275,7 +283,8 @@ def verify(folder: Path, progress: Progress) -> VerificationView:
             )
         documents = (folder / DEFINITION, *(folder / "signed").glob("release-*.bin"))
         signed = SignedDocuments(*(file.read_bytes() for file in documents))
-        listed, found = _read_sums(folder / SUMS), dict[str, _Hashed | None]()
+        listed = _read_sums(folder / SUMS)
+        found = dict[str, _Hashed | None]()
         for path in listed:
             found[path] = _hash(folder / path)
             progress(len(found), len(listed))
@@ -286,8 +295,8 @@ def verify(folder: Path, progress: Progress) -> VerificationView:
         if path.startswith(f"{RELEASED}/"):
             studies.setdefault("/".join(path.split("/")[:3]), []).append(hashed and hashed.entry)
     released: set[tuple[str, Digest]] = {
-        (f"{RELEASED}/{folder_name(each.pseudonym)}/{folder_name(each.study_uid)}", each.root)
-        for each in signed.offered
+        (f"{RELEASED}/{folder_name(study.pseudonym)}/{folder_name(study.study_uid)}", study.root)
+        for study in signed.offered
     }
     wrong = [
         path
@@ -295,7 +304,7 @@ def verify(folder: Path, progress: Progress) -> VerificationView:
         if not all(entries) or (path, study_root(filter(None, entries))) not in released
     ]
     here = {path.rpartition("/")[2] for path in studies}
-    absent = {folder_name(each.study_uid) for each in signed.offered} - here
+    absent = {folder_name(study.study_uid) for study in signed.offered} - here
     return VerificationView(
         id=signed.id,
         name=signed.definition.name,
@@ -303,8 +312,13 @@ def verify(folder: Path, progress: Progress) -> VerificationView:
         digest=digest,
         creator=signed.definition.creator.hex(),
         signers=tuple(
-            Signer(e.source.hex(), e.release.clinic, e.release.number, len(e.release.offered))
-            for e in signed.releases
+            Signer(
+                item.source.hex(),
+                item.release.clinic,
+                item.release.number,
+                len(item.release.offered),
+            )
+            for item in signed.releases
         ),
         files=len(listed),
         studies=tuple(sorted(here)),

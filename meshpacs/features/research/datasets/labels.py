@@ -52,7 +52,7 @@ def folded_key(text: str) -> str:
     """A key in lower case, with words for signs, and `_` for all but letters, digits and marks."""
     spelled = _SIGN.sub(lambda found: SIGNS.get(found[0], " minus "), text)
     folded = unicodedata.normalize("NFC", (spelled if re.search(r"\w", text) else "").lower())
-    letters = (each if unicodedata.category(each)[0] in "LMN" else " " for each in folded)
+    letters = (char if unicodedata.category(char)[0] in "LMN" else " " for char in folded)
     return "_".join("".join(letters).split())
 
 
@@ -111,7 +111,8 @@ def read_table(file: Path, encoding: str = "") -> LabelTable:
         LocalFault: it cannot be read, or is ambiguous. The message names the line.
     """
     table = table_files.read_table(file, SERIES_HEADINGS, encoding=encoding)
-    column, keys = table.column(*SERIES_HEADINGS), list(map(folded_key, table.headings))
+    column = table.column(*SERIES_HEADINGS)
+    keys = list(map(folded_key, table.headings))
     _check_distinct(table, keys)
     labels = Labels()
     for row in table.rows:

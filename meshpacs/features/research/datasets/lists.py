@@ -18,8 +18,11 @@ from meshpacs.features.research.datasets.labels import COLUMNS, cell
 from meshpacs.features.research.datasets.views import SeriesView
 
 DEFINITION = "signed/definition.bin"
-RELEASED, DERIVED = "images", "derived"
-"""The folders for the instances that clinics have signed, and for those the reader has stored."""
+RELEASED = "images"
+"""The folder for the instances that clinics have signed."""
+
+DERIVED = "derived"
+"""The folder for the instances that the reader has stored."""
 
 SPLITS = ("training",) * 14 + ("validation",) * 3 + ("test",) * 3
 
@@ -63,20 +66,21 @@ class SignedDocuments:
         """Verify the documents. Raises `LocalFault` if one is invalid."""
         try:
             self.id, self.definition = read_definition(definition)
-            self.releases = sorted(map(read_release, releases), key=lambda each: each.source)
+            self.releases = sorted(map(read_release, releases), key=lambda signed: signed.source)
         except PeerFault as fault:
             raise LocalFault(f"A file in signed/ is invalid. {fault.what}") from None
-        for each in self.releases:
-            if each.release.collection != self.id or each.source not in self.definition.sources:
+        for signed in self.releases:
+            if signed.release.collection != self.id or signed.source not in self.definition.sources:
                 raise LocalFault("A release in signed/ is not from this collection's clinics.")
         self.files = {DEFINITION: definition} | {
-            f"signed/release-{each.source.hex()[:16]}.bin": each.packed for each in self.releases
+            f"signed/release-{signed.source.hex()[:16]}.bin": signed.packed
+            for signed in self.releases
         }
-        self.withdrawn = {uid for each in self.releases for uid in each.release.withdrawn}
+        self.withdrawn = {uid for signed in self.releases for uid in signed.release.withdrawn}
         self.offered = [
             study
-            for each in self.releases
-            for study in each.release.offered
+            for signed in self.releases
+            for study in signed.release.offered
             if study.study_uid not in self.withdrawn
         ]
 
@@ -96,7 +100,9 @@ def united(studies: Iterable[OfferedStudy]) -> dict[str, str]:
     """For each pseudonym, the smallest of all that are linked with it, directly or indirectly."""
     groups: dict[str, set[str]] = {}
     for study in studies:
-        group = set[str]().union(*(groups.get(e, {e}) for e in (study.pseudonym, *study.linked)))
+        group = set[str]().union(
+            *(groups.get(pseudonym, {pseudonym}) for pseudonym in (study.pseudonym, *study.linked))
+        )
         groups |= dict.fromkeys(group, group)
     return {pseudonym: min(group) for pseudonym, group in groups.items()}
 
@@ -107,9 +113,10 @@ def split_of(patient: str) -> str:
 
 def write_lists(signed: SignedDocuments, series: Sequence[SeriesView]) -> dict[str, bytes]:
     """The contents of the files, by their names."""
-    patients, keys = united(signed.offered), sorted({key for e in series for key in e.labels})
-    series = sorted(series, key=lambda each: (not each.clinic, study_folder(each), each.series_uid))
-    rows = [_row(each, patients[each.patient_id], keys) for each in series]
+    patients = united(signed.offered)
+    keys = sorted({key for row in series for key in row.labels})
+    series = sorted(series, key=lambda row: (not row.clinic, study_folder(row), row.series_uid))
+    rows = [_row(item, patients[item.patient_id], keys) for item in series]
     table = io.StringIO()
     csv.writer(table).writerows([[*COLUMNS, *keys], *(map(cell, row.values()) for row in rows)])
     # Without the byte-order mark Excel does not take it for UTF-8.
@@ -134,8 +141,8 @@ def _row(series: SeriesView, patient: str, keys: Iterable[str]) -> dict[str, str
 def _readme(signed: SignedDocuments) -> str:
     definition = signed.definition
     releases = (
-        f"- Release {each.release.number} of {each.release.clinic}, node {each.source.hex()}"
-        for each in signed.releases
+        f"- Release {item.release.number} of {item.release.clinic}, node {item.source.hex()}"
+        for item in signed.releases
     )
     return README.format(
         name=definition.name, purpose=definition.purpose or "teaching", id=signed.id,
@@ -157,20 +164,20 @@ def _datalist(
     their order.
     """
 
-    def path(each: SeriesView, row: dict[str, str]) -> str:
-        return f"{study_folder(each)}/{min(each.files)}" if len(each.files) == 1 else row["path"]
+    def path(item: SeriesView, row: dict[str, str]) -> str:
+        return f"{study_folder(item)}/{min(item.files)}" if len(item.files) == 1 else row["path"]
 
     pairs = list(zip(series, rows, strict=True))
     segmentations: dict[str, list[str]] = {}
-    for each, row in pairs:
-        for source in each.derived_from if row["modality"] == "SEG" else ():
-            segmentations.setdefault(source, []).append(path(each, row))
+    for item, row in pairs:
+        for source in item.derived_from if row["modality"] == "SEG" else ():
+            segmentations.setdefault(source, []).append(path(item, row))
     splits: dict[str, list[object]] = {split: [] for split in SPLITS}
-    for each, row in pairs:
-        if each.has_images and each.clinic:
-            found = segmentations.get(each.series_uid, [])
+    for item, row in pairs:
+        if item.has_images and item.clinic:
+            found = segmentations.get(item.series_uid, [])
             splits[row["split"]].append(
-                {"image": path(each, row)}
+                {"image": path(item, row)}
                 | ({"segmentation": found[0]} if len(found) == 1 else {})
                 | {name: row[name] for name in ("patient", "series_uid", "modality", "clinic")}
                 | {"labels": {key: row[key] for key in keys}}
@@ -186,7 +193,7 @@ def _data_type(cells: Iterable[str]) -> str:
     """A column's Croissant type. As text, mlcroissant reads 1 as "1.0" beside an empty cell."""
     values = set(filter(None, cells))
     for name, form in (("sc:Integer", r"-?[0-9]+"), ("sc:Float", r"-?[0-9]+(\.[0-9]+)?")):
-        if values and all(re.fullmatch(form, cell(each)) for each in values):
+        if values and all(re.fullmatch(form, cell(value)) for value in values):
             return name
     return "sc:Text"
 
@@ -195,8 +202,9 @@ def _croissant(
     signed: SignedDocuments, rows: Sequence[dict[str, str]], keys: Sequence[str], table: bytes
 ) -> object:
     """The data set's description in Croissant 1.0, https://mlcommons.org/croissant/1.0."""
-    definition, releases = signed.definition, [each.release for each in signed.releases]
-    newest_us = max((each.at_us for each in releases), default=definition.created_us)
+    definition = signed.definition
+    releases = [item.release for item in signed.releases]
+    newest_us = max((release.at_us for release in releases), default=definition.created_us)
     fields = [
         {
             "@type": "cr:Field", "@id": f"series/{name}", "name": name,
@@ -211,8 +219,8 @@ def _croissant(
         "license": f"Not public. Permit: {definition.permit or 'none'}. See README.md.",
         "citeAs": f"meshpacs collection {definition.name} ({signed.id})",
         "datePublished": datetime.fromtimestamp(newest_us / 1e6, UTC).date().isoformat(),
-        "version": f"{sum(each.number for each in releases)}.0.0",
-        "creator": [{"@type": "sc:Organization", "name": each.clinic} for each in releases],
+        "version": f"{sum(release.number for release in releases)}.0.0",
+        "creator": [{"@type": "sc:Organization", "name": release.clinic} for release in releases],
         "distribution": [
             {
                 "@type": "cr:FileObject", "@id": "series.csv", "name": "series.csv",

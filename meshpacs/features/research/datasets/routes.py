@@ -32,16 +32,23 @@ async def _export(
     """Sends an event `study` with the series of each study here, and then the signed documents."""
     studies = datasets.open(name)
     collection = studies.collection
-    silent, labels = await _ask(collections, collection), await datasets.labels(collection)
-    releases, offered, count = list(collection.releases.values()), collection.offered, 0
+    silent = await _ask(collections, collection)
+    labels = await datasets.labels(collection)
+    releases = list(collection.releases.values())
+    offered = collection.offered
+    count = 0
     for study_uid in sorted(offered):
         with suppress(Unavailable):  # the export names what it lacks
             await studies.fetch(study_uid)
         if studies.is_here(study_uid) and collection.offered[study_uid] == offered[study_uid]:
-            series, count = await series_of(studies, study_uid, labels), count + 1
+            series = await series_of(studies, study_uid, labels)
+            count = count + 1
             await send({"event": "study", "of": len(offered), "series": to_json(series)})
     studies.note(Event.EXPORTED, f"data set of {count} studies")
-    signed = [each.hex() for each in (collection.signed, *(each.packed for each in releases))]
+    signed = [
+        document.hex()
+        for document in (collection.signed, *(release.packed for release in releases))
+    ]
     return {"id": collection.id, "signed": signed, "silent": silent}
 
 
@@ -59,4 +66,4 @@ async def _ask(collections: Collections, collection: Collection) -> list[str]:
     """Get the newest releases. Returns the clinics that may have withdrawn more."""
     await collections.act(collection, "ask")
     silent = collection.silent.intersection(collection.releases)
-    return sorted(collection.releases[each].release.clinic for each in silent)
+    return sorted(collection.releases[node].release.clinic for node in silent)

@@ -18,7 +18,9 @@ PAGE_SERIES = 48
 UNLABELLED = "-"
 """The filter for series without a label."""
 
-SHARED_GROUPS, REFERENCED_SERIES, SERIES_UID = "52009229", "00081115", "0020000E"
+SHARED_GROUPS = "52009229"
+REFERENCED_SERIES = "00081115"
+SERIES_UID = "0020000E"
 
 
 async def series_of(
@@ -42,7 +44,7 @@ async def series_of(
         for uid, entries in sorted(series.items()):
             first = dict(study.instance_metadata(entries[:1]).instances())
             document = msgspec.json.decode(first.get(entries[0].sop_uid, b"{}"))
-            referenced = (_text(e, SERIES_UID) for e in _values(document, REFERENCED_SERIES))
+            referenced = (_text(item, SERIES_UID) for item in _values(document, REFERENCED_SERIES))
             yield SeriesView(
                 study_uid=study_uid,
                 series_uid=uid,
@@ -58,7 +60,7 @@ async def series_of(
 
 
 def _values(document: Mapping[str, Any], tag: str) -> list[Any]:
-    return [each for each in document.get(tag, {}).get("Value", ()) if each is not None]
+    return [value for value in document.get(tag, {}).get("Value", ()) if value is not None]
 
 
 def _text(document: Mapping[str, Any], tag: str) -> str:
@@ -66,7 +68,7 @@ def _text(document: Mapping[str, Any], tag: str) -> str:
     groups = (_values(shared, g) for shared in _values(document, SHARED_GROUPS) for g in shared)
     items = (document, *(item for group in groups for item in group if isinstance(item, dict)))
     values = next(filter(None, (_values(item, tag) for item in items)), [])
-    return " ".join(f"{each:.10g}" if isinstance(each, float) else str(each) for each in values)
+    return " ".join(f"{value:.10g}" if isinstance(value, float) else str(value) for value in values)
 
 
 async def gallery(
@@ -77,8 +79,9 @@ async def gallery(
     Raises:
         LocalFault: the text has a syntax error.
     """
-    collection, archive = studies.collection, studies.collection.archive
-    written = {uid: [*map("=".join, each.items())] for uid, each in labels.items()}
+    collection = studies.collection
+    archive = studies.collection.archive
+    written = {uid: [*map("=".join, values.items())] for uid, values in labels.items()}
     found = [
         (series_uid, study_uid)
         for series_uid, study_uid in await collection.executor.read(archive.series_uids)
@@ -87,9 +90,9 @@ async def gallery(
     if text.strip():
         await collection.executor.read(archive.text.catch_up)
         matching = await collection.executor.read(archive.text.series, clean_text(text))
-        found = [each for each in found if each[0] in matching]
+        found = [row for row in found if row[0] in matching]
     shown: list[SeriesView] = []
     for series_uid, study_uid in found[(page - 1) * PAGE_SERIES : page * PAGE_SERIES]:
         shown += await series_of(studies, study_uid, labels, series_uid)
-    counts = Counter(each for of_series in written.values() for each in of_series)
+    counts = Counter(text for of_series in written.values() for text in of_series)
     return GalleryView(tuple(shown), len(found), dict(counts.most_common()))

@@ -44,11 +44,15 @@ class CollectionStudies:
     def __init__(self, collections: Collections, collection: Collection) -> None:
         self.collection = collection
         self.finder = self.retrievals = self
-        self._collections, self._executor = collections, collection.executor
-        context, transcoder = collections.shared.context, collections.shared.transcoder
-        self.node, self._context = context.node, context
+        self._collections = collections
+        self._executor = collection.executor
+        context = collections.shared.context
+        transcoder = collections.shared.transcoder
+        self.node = context.node
+        self._context = context
         self.transcoder = transcoder
-        self.decodable, self.renderable = transcoder.decodable, transcoder.renderable
+        self.decodable = transcoder.decodable
+        self.renderable = transcoder.renderable
 
     def names(self) -> Mapping[NodeId, str]:
         return self._context.names()
@@ -110,7 +114,8 @@ class CollectionStudies:
         return await self.collection.gate.open(LocalUser(), study_uid, None)
 
     async def _select(self, selection: Selection) -> tuple[OpenStudy, tuple[InstanceEntry, ...]]:
-        study, archive = await self.open(selection.study_uid), self.collection.archive
+        study = await self.open(selection.study_uid)
+        archive = self.collection.archive
         some = partial(archive.entries_of, study.uid, selection.instances)
         entries = selection.of(
             await self._executor.read(some if selection.instances else study.entries)
@@ -163,7 +168,9 @@ class CollectionStudies:
             lambda: (
                 (study.instance_metadata(entries),)
                 if instances
-                else tuple(map(study.series_metadata, sorted({e.series_uid for e in entries})))
+                else tuple(
+                    map(study.series_metadata, sorted({entry.series_uid for entry in entries}))
+                )
             )
         )
         wanted = frozenset(entry.sop_uid for entry in entries)
@@ -200,7 +207,8 @@ class CollectionStudies:
 
     def _admit(self, header: Header, new: InstanceEntry) -> None:
         """Admit only new series, so that the series that a clinic has signed stay unchanged."""
-        archive, study_uid = self.collection.archive, header.study_uid
+        archive = self.collection.archive
+        study_uid = header.study_uid
         _, study = self.collection.offered.get(study_uid, (None, None))
         if study is None or not self.is_here(study_uid):
             raise Refused(Reason.MISMATCH, "Its study is not in the collection.")
@@ -210,7 +218,7 @@ class CollectionStudies:
         if new not in own and archive.studies_of([new.sop_uid]):
             raise Refused(Reason.MISMATCH, "Its SOP Instance UID is in use: give it a new one.")
         is_known = bool(archive.series_uids([new.series_uid]))
-        if is_known and all(each.series_uid != new.series_uid for each in own):
+        if is_known and all(entry.series_uid != new.series_uid for entry in own):
             raise Refused(Reason.MISMATCH, "Its Series Instance UID is in use: give it a new one.")
 
 
@@ -219,7 +227,8 @@ class _Pages:
 
     def __init__(self, studies: CollectionStudies, query: Query, withheld: Some[str]) -> None:
         collection = studies.collection
-        self._read, self._holders = collection.executor.read, (studies.node,)
+        self._read = collection.executor.read
+        self._holders = (studies.node,)
         self._search = partial(collection.archive.search_page, query, withheld=withheld)
         self._after: Position | None = START
 

@@ -86,7 +86,8 @@ class Reviews(Component):
         It continues where an interrupted call has stopped, and returns early if the review is
         discarded or prepared again. `role` is the lowest role that may see the review on the page.
         """
-        review, scope = self._review(name), trio.CancelScope()
+        review = self._review(name)
+        scope = trio.CancelScope()
         self._stop(name)
         self._preparing[name].add(scope)
         try:
@@ -119,7 +120,8 @@ class Reviews(Component):
         role: str = "administrator",
     ) -> None:
         """Run `prepare` in the background. Returns once the review shows its progress."""
-        begun, faults = trio.Event(), list[MeshError]()
+        begun = trio.Event()
+        faults = list[MeshError]()
 
         async def prepare() -> None:
             try:
@@ -219,7 +221,7 @@ class Reviews(Component):
 
         def read(con: Connection) -> tuple[bytes, list[Subject]]:
             rows = con.execute("SELECT subject FROM scopes ORDER BY scope")
-            subjects = [msgspec.json.decode(each, type=Subject) for (each,) in rows]
+            subjects = [msgspec.json.decode(data, type=Subject) for (data,) in rows]
             return store.setting(con, "key"), subjects
 
         return await (await self._existing(name)).do(read)
@@ -251,9 +253,9 @@ class Reviews(Component):
         def read(con: Connection) -> SeriesView:
             check_ready(con)
             row = con.execute("SELECT scope FROM series WHERE id = ?", (series,)).fetchone()
-            for each in store.all_series(con, row[0]) if row else ():
-                if each.id == series and store.can_be_taken(each):
-                    return each
+            for candidate in store.all_series(con, row[0]) if row else ():
+                if candidate.id == series and store.can_be_taken(candidate):
+                    return candidate
             raise LocalFault("The review has no such series.", "Look at the review again.")
 
         return await (await self._existing(name)).do(read)
@@ -278,7 +280,7 @@ class Reviews(Component):
 
         await (await self._existing(name)).do(decide)
         changes = msgspec.structs.asdict(decisions).items()
-        if counts := ", ".join(f"{what} {len(each)}" for what, each in changes if each):
+        if counts := ", ".join(f"{what} {len(items)}" for what, items in changes if items):
             self._audit.note(Event.CHANGED, detail=f"review {name}: {counts.replace('_', ' ')}")
 
     async def write(
@@ -291,7 +293,8 @@ class Reviews(Component):
         Raises:
             MeshError: the review is not ready, or an instance cannot be read.
         """
-        review, count = await self._existing(name), 0
+        review = await self._existing(name)
+        count = 0
         plans = [plan for plan in await review.plans(study_uid) if not plan.series.why]
         key, to, subject = await review.do(partial(_settings, study_uid))
         if not plans or subject is None:
@@ -305,7 +308,7 @@ class Reviews(Component):
             entries = _chosen(await self._context.executor.read(study.entries), subject)
             read = partial(self._read, study, entries)
             for plan in plans:
-                roots = [each.name for each in plan.instances if each.name in entries]
+                roots = [instance.name for instance in plan.instances if instance.name in entries]
                 largest = max((entries[root].size_bytes for root in roots), default=1)
                 clean = partial(review.cleaned, plan, key, subject.patient, read=read)
                 for batch in batches(roots, min(WRITTEN_AT_ONCE_BYTES // largest + 1, 16)):
@@ -342,16 +345,14 @@ class Reviews(Component):
                 await self._reconcile(name, resolver)
 
     async def _reconcile(self, name: str, resolver: Resolver) -> None:
-        review, read, archive = (
-            self._review(name),
-            self._context.executor.read,
-            self._context.archive,
-        )
+        review = self._review(name)
+        read = self._context.executor.read
+        archive = self._context.archive
         studies = partial(review.do, _studies)
         uids = {*await studies()}
         gone = {*await read(archive.absent_studies, uids)}
         for uid in uids.intersection(await resolver.decided(studies)) - gone:
-            here = {each.root for each in await read(archive.study_entries, uid)}
+            here = {entry.root for entry in await read(archive.study_entries, uid)}
             if not await review.do(partial(_inspected, uid)) <= here:
                 gone.add(uid)
         if gone and name.startswith(CASE_REVIEW):  # its draft is about that study
@@ -387,12 +388,12 @@ def no_review() -> LocalFault:
 def _chosen(entries: Iterable[InstanceEntry], subject: Subject) -> dict[bytes, InstanceEntry]:
     """The instances of a subject, by the digests that are their names in the review."""
     series = subject.series
-    return {each.root: each for each in entries if not series or each.series_uid in series}
+    return {entry.root: entry for entry in entries if not series or entry.series_uid in series}
 
 
 def _begin(subjects: Sequence[Subject], settings: Mapping[str, object], con: Connection) -> None:
     store.set_settings(con, is_ready=False, fault="", **settings)
-    wanted = {each.study_uid: msgspec.json.encode(each) for each in subjects}
+    wanted = {subject.study_uid: msgspec.json.encode(subject) for subject in subjects}
     for (uid,) in con.execute("SELECT scope FROM scopes").fetchall():
         if uid not in wanted:
             con.execute("DELETE FROM scopes WHERE scope = ?", (uid,))
@@ -404,7 +405,7 @@ def _begin(subjects: Sequence[Subject], settings: Mapping[str, object], con: Con
 
 
 def _settings(study_uid: str, con: Connection) -> tuple[bytes, Recipient, Subject | None]:
-    kind = {each.__name__: each for each in get_args(Recipient)}[store.setting(con, "kind")]
+    kind = {kind.__name__: kind for kind in get_args(Recipient)}[store.setting(con, "kind")]
     row = con.execute("SELECT subject FROM scopes WHERE scope = ?", (study_uid,)).fetchone()
     subject = msgspec.json.decode(row[0], type=Subject) if row else None
     to = msgspec.json.decode(store.setting(con, "to"), type=kind)

@@ -24,11 +24,14 @@ from meshpacs.transcoding.jobs import DESCRIPTOR_BYTES, DESCRIPTOR_KIND, DESCRIP
 
 BASIC_TEXT_SR = "1.2.840.10008.5.1.4.1.1.88.11"
 
-CREATOR, DESCRIPTOR, THUMBNAIL = 0x00090010, 0x00091001, 0x00091002
+CREATOR = 0x00090010
+DESCRIPTOR = 0x00091001
+THUMBNAIL = 0x00091002
 CREATOR_NAME = "meshpacs 1"
 """The private creator. The de-identifier removes it from originals, so only a case's SR has it."""
 
-CONTENT, REFERENCED = 0x0040A730, 0x00081199
+CONTENT = 0x0040A730
+REFERENCED = 0x00081199
 
 COPIED = (
     "PatientName", "PatientID", "PatientBirthDate", "PatientSex", "StudyInstanceUID", "StudyDate",
@@ -63,8 +66,8 @@ def case_file(case: Case, study: Attributes, key: InstanceEntry, *, has_frames: 
     image = attributes(ReferencedSOPClassUID=key.sop_class, ReferencedSOPInstanceUID=key.sop_uid)
     frame = image | (attributes(ReferencedFrameNumber=case.frame) if has_frames else {})
     series = attributes(SeriesInstanceUID=key.series_uid, ReferencedSOPSequence=[image])
-    copied = {each: study.text(each) for each in (*COPIED, *COPIED_IF_PRESENT)}
-    copied = {each: value for each, value in copied.items() if value or each in COPIED}
+    copied = {keyword: study.text(keyword) for keyword in (*COPIED, *COPIED_IF_PRESENT)}
+    copied = {keyword: value for keyword, value in copied.items() if value or keyword in COPIED}
     evidence = attributes(
         StudyInstanceUID=copied["StudyInstanceUID"], ReferencedSeriesSequence=[series]
     )
@@ -74,7 +77,8 @@ def case_file(case: Case, study: Attributes, key: InstanceEntry, *, has_frames: 
     ]
     if discussion := case.discussion.replace("\n", "\r\n"):
         content.append(_item("TEXT", "121106", "DCM", "Comment", TextValue=discussion))
-    uid, time = new_uid(), datetime.fromtimestamp(case.published_s, UTC).strftime(TIME)
+    uid = new_uid()
+    time = datetime.fromtimestamp(case.published_s, UTC).strftime(TIME)
     document = attributes(
         **copied,
         SOPClassUID=BASIC_TEXT_SR, SOPInstanceUID=uid, SeriesInstanceUID=new_uid(), Modality="SR",
@@ -110,13 +114,16 @@ def read_case(study: OpenStudy) -> tuple[Case, InstanceEntry] | None:
         if (entry.sop_class, entry.transfer_syntax) == (BASIC_TEXT_SR, EXPLICIT_LITTLE):
             data = study.reader(entry)(0, entry.size_bytes)
             if case := _parsed(data):
-                return next(((case, each) for each in entries if each.sop_uid == case.image), None)
+                return next(
+                    ((case, entry) for entry in entries if entry.sop_uid == case.image), None
+                )
     return None
 
 
 def _private_values(data: bytes) -> dict[int, bytes]:
     """The case's own attributes, which the de-identifier's reader skips."""
-    reader, found = ElementReader(data, EXPLICIT_LITTLE), {}
+    reader = ElementReader(data, EXPLICIT_LITTLE)
+    found = {}
     for element in reader.elements():
         if element.kind is not Kind.VALUE:
             reader.skip(element)
@@ -136,7 +143,7 @@ def _parsed(data: bytes) -> Case | None:
         time = report.text("ContentDate") + report.text("ContentTime")
         return Case(
             diagnosis.text("TextValue"),
-            "".join(each.text("TextValue") for each in discussion).replace("\r\n", "\n"),
+            "".join(item.text("TextValue") for item in discussion).replace("\r\n", "\n"),
             image.text("ReferencedSOPInstanceUID"), image.number("ReferencedFrameNumber", 1),
             int(datetime.strptime(time, TIME).replace(tzinfo=UTC).timestamp()),
             private[DESCRIPTOR], private[THUMBNAIL],

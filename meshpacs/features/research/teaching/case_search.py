@@ -38,7 +38,8 @@ from meshpacs.transcoding.jobs import Rendering
 
 ASK_S = 8.0
 
-KEY_IMAGE_SIDE, KEY_IMAGE_QUALITY = 1024, 88
+KEY_IMAGE_SIDE = 1024
+KEY_IMAGE_QUALITY = 88
 
 
 class CaseView(Frozen, kw_only=True):
@@ -75,7 +76,11 @@ class FoundView(Frozen):
 
 def communities(collections: Collections) -> list[Collection]:
     """The communities that this clinic has accepted."""
-    return [each for each in collections.all() if each.definition.community and each.takes_part]
+    return [
+        collection
+        for collection in collections.all()
+        if collection.definition.community and collection.takes_part
+    ]
 
 
 def community_named(collections: Collections, name: str) -> Collection:
@@ -103,7 +108,8 @@ class CaseSearch:
     """Each clinic searches and ranks the cases that it has published."""
 
     def __init__(self, collections: Collections, retrievals: Retrievals) -> None:
-        self._collections, self._retrievals = collections, retrievals
+        self._collections = collections
+        self._retrievals = retrievals
         self._context = collections.shared.context
         self._keys: dict[str, dict[Digest, tuple[int, bytes]]] = {}
         """For each community the time and descriptor of this clinic's cases, by their roots."""
@@ -130,7 +136,8 @@ class CaseSearch:
         Raises:
             MeshError: the image is not available, or cannot be rendered.
         """
-        found, wanted = b"", frozenset({image})
+        found = b""
+        wanted = frozenset({image})
         if name and not image:
             found = (await self._one(name, study_uid))[2].descriptor
         elif not self._collections.shared.transcoder.renderable:
@@ -169,7 +176,8 @@ class CaseSearch:
             text = clean_text(text)
         rank, _, uid = after.partition("_")
         last = (int(rank), uid) if rank.isdecimal() and len(rank) < 18 else None
-        wanted, members = FindCases(text, like, last), self._context.roster.members()
+        wanted = FindCases(text, like, last)
+        members = self._context.roster.members()
         answers: list[tuple[Collection, NodeId, FoundCases | NoAnswer | None]] = []
 
         async def ask(community: Collection) -> None:
@@ -181,18 +189,25 @@ class CaseSearch:
         async with trio.open_nursery() as nursery:
             for community in chosen:
                 nursery.start_soon(ask, community)
-        answers += [(each, here, await self._answer(each, here, wanted)) for each in chosen]
-        heard = [(c, node, e) for c, node, e in answers if isinstance(e, FoundCases)]
-        rows = [(community, node, row) for community, node, e in heard for row in e.cases]
-        rows.sort(key=lambda each: (each[2].rank, each[2].study_uid), reverse=True)
-        has_more = len(rows) > MAX_CASES_PER_ANSWER or any(each.more for _, _, each in heard)
-        rows, name_of = rows[:MAX_CASES_PER_ANSWER], self._context.name_of
+        answers += [
+            (community, here, await self._answer(community, here, wanted)) for community in chosen
+        ]
+        heard = [(c, node, answer) for c, node, answer in answers if isinstance(answer, FoundCases)]
+        rows = [(community, node, row) for community, node, answer in heard for row in answer.cases]
+        rows.sort(key=lambda row: (row[2].rank, row[2].study_uid), reverse=True)
+        has_more = len(rows) > MAX_CASES_PER_ANSWER or any(answer.more for _, _, answer in heard)
+        rows = rows[:MAX_CASES_PER_ANSWER]
+        name_of = self._context.name_of
         return FoundView(
-            tuple(self._view(*each, is_ranked=bool(like)) for each in rows),
+            tuple(self._view(*row, is_ranked=bool(like)) for row in rows),
             f"{rows[-1][2].rank}_{rows[-1][2].study_uid}" if has_more and rows else "",
-            tuple(sorted({name_of(node) for _, node, each in answers if each is not None})),
-            tuple(sorted({name_of(node) for _, node, e in answers if isinstance(e, NoAnswer)})),
-            sum(each.not_compared for _, _, each in heard),
+            tuple(sorted({name_of(node) for _, node, answer in answers if answer is not None})),
+            tuple(
+                sorted(
+                    {name_of(node) for _, node, answer in answers if isinstance(answer, NoAnswer)}
+                )
+            ),
+            sum(answer.not_compared for _, _, answer in heard),
         )
 
     async def case(self, name: str, study_uid: str) -> CaseView:
@@ -204,7 +219,8 @@ class CaseSearch:
         return self._view(*await self._one(name, study_uid), is_ranked=False)
 
     async def _one(self, name: str, study_uid: str) -> tuple[Collection, NodeId, CaseRow]:
-        community, here = community_named(self._collections, name), self._context.node
+        community = community_named(self._collections, name)
+        here = self._context.node
         if study_uid not in community.offered:
             with trio.move_on_after(ASK_S):  # it may have been published just now
                 await self._collections.readers.ask(community)
@@ -266,11 +282,14 @@ class CaseSearch:
     async def _answer(self, community: Collection, asker: NodeId, wanted: FindCases) -> FoundCases:
         if not community.definition.community:
             raise PeerFault("It has asked a project for cases.")
-        ranked, not_compared, rows = [(0, wanted.study_uid)], 0, list[CaseRow]()
+        ranked = [(0, wanted.study_uid)]
+        not_compared = 0
+        rows = list[CaseRow]()
         if not wanted.study_uid:
             ranked, not_compared = await self._ranked(community, wanted)
         # This clinic's users, too, lose a case as soon as its original does not pass the gate.
-        to, is_local = OtherMember(asker, wanted.user), asker == self._context.node
+        to = OtherMember(asker, wanted.user)
+        is_local = asker == self._context.node
         event = Event.SENT if wanted.study_uid and not is_local else None
         for rank, uid in ranked:
             if len(rows) == MAX_CASES_PER_ANSWER:
@@ -312,8 +331,13 @@ class CaseSearch:
         self, community: Collection, wanted: FindCases
     ) -> tuple[list[tuple[int, str]], int]:
         """Rank and UID of the matches, the best first; and the number that cannot be compared."""
-        offers = {u: e.study.root for u, e in community.state.offers.items() if not e.withdrawn}
-        known, keys = self._keys.get(community.id, {}), dict[Digest, tuple[int, bytes]]()
+        offers = {
+            u: offer.study.root
+            for u, offer in community.state.offers.items()
+            if not offer.withdrawn
+        }
+        known = self._keys.get(community.id, {})
+        keys = dict[Digest, tuple[int, bytes]]()
         for uid, root in offers.items():
             if root in known:
                 keys[root] = known[root]
@@ -328,13 +352,15 @@ class CaseSearch:
             if wanted.text:
                 community.archive.text.catch_up()
                 matches = community.archive.text.studies(wanted.text)
-                cases = {uid: each for uid, each in cases.items() if uid in matches}
+                cases = {uid: case for uid, case in cases.items() if uid in matches}
             ranks = [
                 (similarity(wanted.like, descriptor) if wanted.like else published_s, uid)
                 for uid, (published_s, descriptor) in cases.items()
                 if not wanted.like or (is_descriptor(wanted.like) and is_descriptor(descriptor))
             ]
-            rest = (each for each in ranks if wanted.after is None or each < wanted.after)
+            rest = (
+                position for position in ranks if wanted.after is None or position < wanted.after
+            )
             return sorted(rest, reverse=True), len(cases) - len(ranks)
 
         return await community.executor.read(rank)

@@ -45,7 +45,8 @@ from meshpacs.node.outgoing.gate import CollectionReader, OpenStudy
 from meshpacs.node.restrictions.recipients import No
 from meshpacs.transcoding.jobs import Rendering
 
-THUMBNAIL_SIDE, THUMBNAIL_QUALITY = 256, 75
+THUMBNAIL_SIDE = 256
+THUMBNAIL_QUALITY = 75
 
 
 class Draft(Frozen, forbid_unknown_fields=True):
@@ -86,8 +87,10 @@ class Publishing:
     """The operations on this clinic's cases."""
 
     def __init__(self, collections: Collections, reviews: Reviews) -> None:
-        self._collections, self._reviews = collections, reviews
-        self._sources, self._context = collections.sources, collections.shared.context
+        self._collections = collections
+        self._reviews = reviews
+        self._sources = collections.sources
+        self._context = collections.shared.context
 
     def _subject(self, study_uid: str) -> Subject:
         """A study as a review's subject. For threads. Raises `LocalFault` if not publishable."""
@@ -122,11 +125,13 @@ class Publishing:
         subject, choices, own = await self.outline(draft.study_uid)
         if not {*draft.series} <= {*subject.series}:
             raise LocalFault("This clinic has no such series in the study.")
-        chosen = [e for e in choices if not draft.series or e.series_uid in draft.series]
+        chosen = [
+            series for series in choices if not draft.series or series.series_uid in draft.series
+        ]
         key = draft.image, draft.frame
-        if not draft.image and (images := max((each.images for each in chosen), key=len)):
+        if not draft.image and (images := max((series.images for series in chosen), key=len)):
             key = images[len(images) // 2]
-        if not (with_key := [each for each in choices if key in each.images]):
+        if not (with_key := [series for series in choices if key in series.images]):
             raise LocalFault("A case needs a key image.", "Choose an image of the study.")
         diagnosis = " ".join(draft.diagnosis.split())
         discussion = "\n".join(" ".join(line.split()) for line in draft.discussion.splitlines())
@@ -134,7 +139,7 @@ class Publishing:
             raise LocalFault("A case needs a diagnosis.")
         _check_text(phrase("diagnosis"), diagnosis, MAX_DIAGNOSIS_CHARACTERS, own)
         _check_text(phrase("discussion"), discussion, MAX_DISCUSSION_CHARACTERS, own)
-        series = tuple(sorted({each.series_uid for each in (*chosen, *with_key)}))
+        series = tuple(sorted({series.series_uid for series in (*chosen, *with_key)}))
         draft = Draft(draft.community, draft.study_uid, diagnosis, discussion.strip(), series, *key)
         return draft, replace(subject, series=series)
 
@@ -173,8 +178,8 @@ class Publishing:
         if not view.is_ready:
             raise LocalFault("The review is not ready.", "Wait until it has finished.")
         entries = partial(self._context.archive.entries_of, draft.study_uid, {draft.image})
-        with_key = {each.series_uid for each in await self._context.executor.read(entries)}
-        if all(each.why for each in view.series if each.series_uid in with_key):
+        with_key = {entry.series_uid for entry in await self._context.executor.read(entries)}
+        if all(series.why for series in view.series if series.series_uid in with_key):
             raise _key_left_out()
         _, subjects = await self._reviews.subjects(name)
         await self._sources.release(community, name, subjects, partial(self._sr, community, draft))
@@ -184,10 +189,11 @@ class Publishing:
 
     async def _sr(self, community: Collection, draft: Draft, _: str, first: bytes) -> list[bytes]:
         """The case's SR. Descriptor and thumbnail come from the de-identified key image."""
-        new, transcoder = Pseudonyms(community.state.key).uid, self._collections.shared.transcoder
+        new = Pseudonyms(community.state.key).uid
+        transcoder = self._collections.shared.transcoder
         study = OpenStudy(new(draft.study_uid), community.executor, transcoder)
         entries = await community.executor.read(study.entries)
-        key = next((each for each in entries if each.sop_uid == new(draft.image)), None)
+        key = next((entry for entry in entries if entry.sop_uid == new(draft.image)), None)
         if key is None:
             raise _key_left_out()
         now_s = self._context.clock.wall() // SECOND
@@ -211,11 +217,12 @@ class Publishing:
         study = await own_study(community, new(study_uid))
         if study is None or not (found := await community.executor.read(read_case, study)):
             return None
-        case, published = found[0], await community.executor.read(study.entries)
+        case = found[0]
+        published = await community.executor.read(study.entries)
         entries = await self._context.executor.read(self._context.archive.study_entries, study_uid)
-        uids = {each.sop_uid for each in published}
-        series = tuple({each.series_uid for each in entries if new(each.sop_uid) in uids})
-        image = next((each.sop_uid for each in entries if new(each.sop_uid) == case.image), "")
+        uids = {entry.sop_uid for entry in published}
+        series = tuple({entry.series_uid for entry in entries if new(entry.sop_uid) in uids})
+        image = next((entry.sop_uid for entry in entries if new(entry.sop_uid) == case.image), "")
         return Draft(
             community.id, study_uid, case.diagnosis, case.discussion, series, image, case.frame
         )
@@ -223,7 +230,9 @@ class Publishing:
     async def own(self) -> list[OwnCase]:
         """All cases of this clinic."""
         cases = []
-        for community in (each for each in self._collections.all() if each.definition.community):
+        for community in (
+            collection for collection in self._collections.all() if collection.definition.community
+        ):
             for uid, offer in tuple(community.state.offers.items()):
                 if study := await own_study(community, uid):
                     found = await community.executor.read(read_case, study)
@@ -254,16 +263,24 @@ def _outline(study: OpenStudy, subject: Subject) -> tuple[list[SeriesChoice], se
     def number(document: Json, keyword: str) -> int:
         return int(text) if (text := text_in(document, keyword)).isdecimal() else 0
 
-    choices, own = [], set[str]()
+    choices = []
+    own = set[str]()
     for uid in subject.series:
-        instances, order, title = [], 0, ""
+        instances = []
+        order = 0
+        title = ""
         for sop_uid, line in study.series_metadata(uid).instances():
-            each = msgspec.json.decode(line)
-            own.update(_own_values(each))
-            frames = min(number(each, "NumberOfFrames") or 1, 2**16) if number(each, "Rows") else 0
-            instances.append((number(each, "InstanceNumber"), sop_uid, frames))
-            about = text_in(each, "Modality"), text_in(each, "SeriesDescription")
-            order, title = number(each, "SeriesNumber"), " · ".join(filter(None, about))
+            instance = msgspec.json.decode(line)
+            own.update(_own_values(instance))
+            frames = (
+                min(number(instance, "NumberOfFrames") or 1, 2**16)
+                if number(instance, "Rows")
+                else 0
+            )
+            instances.append((number(instance, "InstanceNumber"), sop_uid, frames))
+            about = text_in(instance, "Modality"), text_in(instance, "SeriesDescription")
+            order = number(instance, "SeriesNumber")
+            title = " · ".join(filter(None, about))
         images = tuple((sop, n + 1) for _, sop, count in sorted(instances) for n in range(count))
         choices.append((order, uid, SeriesChoice(uid, title, len(instances), images)))
     return [choice for _, _, choice in sorted(choices)], own
@@ -281,22 +298,23 @@ def _own_values(document: Json) -> Iterator[str]:
 
 def _check_text(field: str, text: str, most: int, own: set[str]) -> None:
     """Refuse text that the de-identifier would never pass. Only the author may replace it."""
-    if len(text) > most or any(each < " " for each in text.replace("\n", "")):
+    if len(text) > most or any(char < " " for char in text.replace("\n", "")):
         raise LocalFault("The {field} may have up to {most} characters of plain text.").format(
             field=field, most=most
         )
-    patient, anybody = WordFilter(own, ()), WordFilter((), ())
+    patient = WordFilter(own, ())
+    anybody = WordFilter((), ())
     found: list[tuple[int, int]] = []
     for start, end, word in word_spans(text):
         if patient.is_own(word):  # a name in a script without spaces is several words
             found.append((found.pop()[0] if found and found[-1][1] == start else start, end))
     # An initial, or the 12 of an Accession Number like 12-3456, names nobody.
     words = (text[start:end] for start, end in found)
-    if named := [each for each in words if len(each) > 1 + each.isdecimal()]:
+    if named := [word for word in words if len(word) > (2 if word.isdecimal() else 1)]:
         raise LocalFault(
-            "The {field} has a name or number of the patient: {fromkeys}.",
+            "The {field} has a name or number of the patient: {words}.",
             "Remove it from the text.",
-        ).format(field=field, fromkeys=", ".join(dict.fromkeys(named)))
+        ).format(field=field, words=", ".join(dict.fromkeys(named)))
     if (cleaned := anybody.clean(text, "", None)) != text:
         pairs = zip(text.split(), [*cleaned.split(), ""], strict=False)
         place = next(typed for typed, left in pairs if typed != left).strip(".,;()")
