@@ -42,8 +42,8 @@ async def _import_paths(
     async with node.import_paths(paths, issuer=issuer) as importing:
         async for outcomes in importing:
             events = (
-                {"event": "file", **to_json(each), "name": each.name.removeprefix(prefix)}
-                for each in outcomes
+                {"event": "file", **to_json(outcome), "name": outcome.name.removeprefix(prefix)}
+                for outcome in outcomes
             )
             await send(*events)
         return importing.summary

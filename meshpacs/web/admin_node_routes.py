@@ -91,7 +91,8 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     if body.all_text is not None:
         query = with_text(query, body.all_text)
     scope = Ball(body.ball) if body.ball else Everyone() if body.scope == "mesh" else None
-    local, level = body.scope == "local", {"level": body.level}
+    local = body.scope == "local"
+    level = {"level": body.level}
     budget_us = None if body.budget_s is None else int(body.budget_s * SECOND)
     if body.text:
         typed = read_search(body.text, query.keys, datetime.now(UTC).astimezone().date())
@@ -104,7 +105,7 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     query, selects = node.finder.former_ids.in_query(query, is_typed=True)
 
     def selected(found: QueryResult) -> Json:
-        matches = (each for each in found.matches if not selects or selects(each.record))
+        matches = (match for match in found.matches if not selects or selects(match.record))
         return query_json(replace(found, matches=tuple(matches)), with_dicom_json=body.dicom_json)
 
     if body.whole:
@@ -210,7 +211,7 @@ async def _commit(
             f"wait_s is {wait_s}, which is out of range.",
             f"Use a number of seconds up to {REPORT_S}.",
         )
-    instances = [InstanceReference(*each) for each in references]
+    instances = [InstanceReference(*reference) for reference in references]
     if study_uid:
         instances += await node.references(study_uid)
     if not 1 <= len(instances) <= MAX_COMMITMENT_INSTANCES:

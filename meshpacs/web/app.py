@@ -36,7 +36,8 @@ def web_app(
     `cors_origins` are other sites whose pages may use DICOMweb, with a token but without cookies.
     `sharing` makes and opens links to studies.
     """
-    dicomweb, page = dicomweb_app(node, callers), page_app(node, callers, full_viewer)
+    dicomweb = dicomweb_app(node, callers)
+    page = page_app(node, callers, full_viewer)
     metrics = MetricsApp(node, callers)
     if cors_origins:
         dicomweb = CORSMiddleware(
@@ -52,7 +53,8 @@ def web_app(
         path = scope.get("path", "")
         serve = dicomweb if path == ROOT or path.startswith(f"{ROOT}/") else page
         if found := COLLECTION_PATH.match(path):
-            serve, scope = dicomweb, {**scope, COLLECTION_ROOT: found["root"]}
+            serve = dicomweb
+            scope = {**scope, COLLECTION_ROOT: found["root"]}
         if sharing is not None and f"{path}/".startswith(("/s/", "/share/")):
             serve = sharing
         if path == METRICS:

@@ -86,7 +86,8 @@ class Callers:
         headers = Headers(scope=scope)
         # Without a known token it may be a user: some proxies pass on a password of their own.
         text = _token_text(headers.get("authorization", ""))
-        token, address = self._tokens.find(text), (scope.get("client") or ("",))[0]
+        token = self._tokens.find(text)
+        address = (scope.get("client") or ("",))[0]
         caller = None
         if token is not None:
             client = ActingUser(TOKEN_PREFIX + token.name, address)
@@ -113,7 +114,8 @@ class Callers:
 
     def _log_refusal(self, event: Event, user: ActingUser, why: str) -> None:
         if trio.current_time() >= self._forget_s:
-            self._refusals, self._forget_s = {}, trio.current_time() + SAME_REFUSAL_S
+            self._refusals = {}
+            self._forget_s = trio.current_time() + SAME_REFUSAL_S
         logged = self._refusals.setdefault(user.name, set())
         if (user.address, why) not in logged and len(logged) < MAX_LOGGED_REFUSALS:
             logged.add((user.address, why))

@@ -66,7 +66,8 @@ async def _respond(response: ASGIApp, scope: Scope, receive: Receive, send: Send
         if message["type"] == "http.response.start":
             start = message
             return
-        body, is_last = message.get("body", b""), not message.get("more_body", False)
+        body = message.get("body", b"")
+        is_last = not message.get("more_body", False)
         if start is not None and start["status"] == 200 and _is_compressible(body):
             encode = ENCODERS[coding]()
             headers = MutableHeaders(scope=start)
@@ -84,14 +85,16 @@ async def _respond(response: ASGIApp, scope: Scope, receive: Receive, send: Send
 
 def _requested_coding(scope: Scope) -> str:
     """The content coding for this request; empty for none."""
-    headers, client = Headers(scope=scope), scope.get("client")
+    headers = Headers(scope=scope)
+    client = scope.get("client")
     if "compressed" not in re.split(r"[\s,]+", headers.get("prefer", "")):
         return ""
     if "range" in headers or (client and is_loopback(client[0])):
         return ""
     accepted = {
-        re.sub(r";q=(1[.0]*|0\.0*[1-9]\d*)$", "", each)  # one with q=0 keeps it, and does not match
-        for each in headers.get("accept-encoding", "").lower().replace(" ", "").split(",")
+        # A refused coding keeps its ";q=0", so it matches none of ours.
+        re.sub(r";q=(1[.0]*|0\.0*[1-9]\d*)$", "", coding)
+        for coding in headers.get("accept-encoding", "").lower().replace(" ", "").split(",")
     }
     return next((coding for coding in ENCODERS if coding in accepted), "")
 

@@ -77,7 +77,8 @@ class HttpConnection(anyio.abc.ByteStream):
         self._send_s = send_s
         self._writes = 0
         self._tls: ssl.SSLObject | None = None
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._lock = Lock()
         """Guards the state of TLS. It also keeps a thread from writing to a closed descriptor,
         which another client may have by then. Nothing waits while holding it."""

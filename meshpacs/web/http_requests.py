@@ -139,7 +139,8 @@ class HttpRequests:
             while self._is_answering and self._connection.is_open:
                 await trio.sleep(RESET_S)  # the system wakes no task for a reset after the end
                 if not self._has_written:
-                    self._has_written, self._sent_ahead = True, FIRST_BYTES
+                    self._has_written = True
+                    self._sent_ahead = FIRST_BYTES
                     await self._write(FIRST_BYTES)
 
     async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -183,7 +184,8 @@ class HttpRequests:
                 self._head = event.data
                 return
             if self._head is not None:
-                event, self._head = RawData(self._head + event.data), None
+                event = RawData(self._head + event.data)
+                self._head = None
             if not event.data:
                 return
         if not isinstance(event, RawData | SendFile):
@@ -197,7 +199,8 @@ class HttpRequests:
                     await self._connection.send_body(self._body)
             else:
                 data = event.data[len(self._sent_ahead) :]
-                self._has_written, self._sent_ahead = True, b""
+                self._has_written = True
+                self._sent_ahead = b""
                 await self._write(data)
         except anyio.BrokenResourceError:
             await self._protocol.handle(Closed())

@@ -32,8 +32,10 @@ def page_addresses(web_listen: str, public_url: str = "") -> tuple[str, ...]:
         return (public_url,) if public_url else ()
     if not needs_tls(web_listen):
         return (f"http://{web_listen}",)
-    local = [f"http://{each}" for each in on_this_host([web_listen]) if only_loopback([each])]
-    return (*local, *(f"https://{each}" for each in advertised([web_listen], ())))
+    local = [
+        f"http://{address}" for address in on_this_host([web_listen]) if only_loopback([address])
+    ]
+    return (*local, *(f"https://{address}" for address in advertised([web_listen], ())))
 
 
 def prepare_listeners(home: Home, config: Config, host: str = "") -> None:
@@ -50,12 +52,13 @@ def prepare_listeners(home: Home, config: Config, host: str = "") -> None:
     bound = [running.get("http"), running.get("web")]
     for key in ("mesh", "dicom", "dicom_tls", "hl7", "hl7_tls"):
         bound += running.get(key, ())
-    own_ports = {_port(each) for each in bound if each}
-    servers, before = _addresses(config), _addresses(written)
+    own_ports = {_port(address) for address in bound if address}
+    servers = _addresses(config)
+    before = _addresses(written)
     for addresses, known in zip(servers, before, strict=True):
         for address in sorted(set(addresses).difference(known)):
             port = _port(address)
-            if port and sum(port in map(_port, each) for each in servers) > 1:
+            if port and sum(port in map(_port, addresses) for addresses in servers) > 1:
                 raise LocalFault("The port {port} is chosen twice.", "Choose another one.").format(
                     port=port
                 )
@@ -93,7 +96,8 @@ def ensure_certificate(home: Home, config: Config, host: str = "") -> None:
 def _addresses(config: Config) -> tuple[Sequence[str], ...]:
     """The configured addresses of each server."""
     web = (config.web_listen,) if config.web_listen else ()
-    http, hl7 = (config.http_listen,), (config.hl7_listen, config.hl7_tls_listen)
+    http = (config.http_listen,)
+    hl7 = (config.hl7_listen, config.hl7_tls_listen)
     return http, web, config.mesh_listen, config.dicom_listen, config.dicom_tls_listen, *hl7
 
 

@@ -40,12 +40,14 @@ _ESCAPES = str.maketrans({"\\": r"\\", "\n": r"\n", '"': r"\""})
 class Gauge:
     """A family of samples, in the text format of Prometheus."""
 
-    kind, suffix = "gauge", ""
+    kind = "gauge"
+    suffix = ""
 
     def __init__(
         self, name: str, what: str, value: float | None = None, labels: Sequence[str] = ()
     ) -> None:
-        self._name, self._labels = name + self.suffix, labels
+        self._name = name + self.suffix
+        self._labels = labels
         self.lines = [f"# HELP {self._name} {what}\n# TYPE {self._name} {self.kind}\n"]
         if value is not None:
             self.add_metric((), value)
@@ -58,7 +60,8 @@ class Gauge:
 
 
 class Counter(Gauge):
-    kind, suffix = "counter", "_total"
+    kind = "counter"
+    suffix = "_total"
 
 
 class MetricsApp:
@@ -108,7 +111,9 @@ def collect(
     popular: Sequence[PopularStudyView] = (),
 ) -> Iterator[Gauge]:
     """All metrics. Labels have names of clinics and no patient data."""
-    archive, cache, most_bytes = status.archive, copies.cache, copies.cache.most_bytes
+    archive = status.archive
+    cache = copies.cache
+    most_bytes = copies.cache.most_bytes
     for name, what, value in (
         ("health", "0: fine, 1: something needs attention, 2: broken", int(health.level)),
         ("studies", "Studies in this archive", archive.studies),
@@ -174,7 +179,8 @@ def _forwarding(rules: Iterable[RuleView]) -> Iterator[Gauge]:
 
 
 def _members(peers: Iterable[PeerView]) -> Iterator[Gauge]:
-    prefix, name = "meshpacs_member", ("name",)
+    prefix = "meshpacs_member"
+    name = ("name",)
     up = Gauge(f"{prefix}_up", "Whether it answers", labels=name)
     verdict = Gauge(f"{prefix}_verdict", "1 for its present verdict", labels=(*name, "verdict"))
     since = Gauge(f"{prefix}_verdict_since_seconds", "Unix time; 0 if unknown", labels=name)
@@ -196,13 +202,14 @@ def _members(peers: Iterable[PeerView]) -> Iterator[Gauge]:
 
 def _clinics(view: ClinicsView) -> Iterator[Gauge]:
     """The table and the problems of `health --all`, from the last reports."""
-    prefix, name = "meshpacs_clinic", ("name",)
+    prefix = "meshpacs_clinic"
+    name = ("name",)
     info = Gauge(f"{prefix}_info", "Each clinic", labels=(*name, "version", "state", "problems"))
     gauges = {
         key: Gauge(f"{prefix}_{key}", what, labels=name) for key, what in CLINIC_FIGURES.items()
     }
     for clinic in view.clinics:
-        problems = ", ".join(each.label for each in clinic.kinds)
+        problems = ", ".join(kind.label for kind in clinic.kinds)
         info.add_metric((clinic.name, clinic.version, clinic.state, problems), 1)
         for key, value in _figures(clinic).items():
             if value is not None:
@@ -212,8 +219,10 @@ def _clinics(view: ClinicsView) -> Iterator[Gauge]:
         "A problem that other clinics report, and its remedy",
         labels=(*name, "kind", "what", "mend"),
     )
-    for each in view.troubles:
-        troubles.add_metric((each.clinic, each.kind, each.what, each.mend), each.level)
+    for problem in view.troubles:
+        troubles.add_metric(
+            (problem.clinic, problem.kind, problem.what, problem.mend), problem.level
+        )
     yield from (info, *gauges.values(), troubles)
 
 
@@ -238,7 +247,8 @@ def _popular(studies: Sequence[PopularStudyView]) -> Iterator[Gauge]:
 
     They are labelled by rank, because a UID could identify a patient.
     """
-    prefix, rank = "meshpacs_popular_study", ("rank",)
+    prefix = "meshpacs_popular_study"
+    rank = ("rank",)
     demand = Gauge(f"{prefix}_demand", "Clinics that use it, by age", labels=rank)
     copies = Gauge(f"{prefix}_copies", "The owner's and leased ones", labels=rank)
     wanted = Gauge(f"{prefix}_wanted_copies", "And why it has its copies", labels=(*rank, "reason"))

@@ -20,7 +20,7 @@ class ReverseProxies:
         """`trusted` are the addresses or networks of proxies on other hosts."""
         self._public_url = public_url.rstrip("/")
         self._prefix = urlsplit(self._public_url).path
-        self._trusted = [ip_network(each, strict=False) for each in trusted]
+        self._trusted = [ip_network(network, strict=False) for network in trusted]
 
     def original(self, scope: Scope) -> Scope:
         """The request with the proxy's path in front of its own, and with the client's address."""

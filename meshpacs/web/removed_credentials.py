@@ -15,7 +15,8 @@ async def keep_removed(node: WholeNode) -> None:
 
     This happens now, and again whenever other members return such removals to this node.
     """
-    home, is_removed = node.context.home, node.access_changes.is_removed
+    home = node.context.home
+    is_removed = node.access_changes.is_removed
 
     def remove_again() -> None:
         with logged("removals_not_applied"):

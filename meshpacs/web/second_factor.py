@@ -22,13 +22,14 @@ def key_from(secret: str) -> str:
 
 def key_uri(key: str, user: str, clinic: str) -> str:
     """The text of the QR code that apps scan. A colon separates the two names in it."""
-    user, issuer = (each.replace(":", " ").replace("/", " ") for each in (user, clinic))
+    user, issuer = (name.replace(":", " ").replace("/", " ") for name in (user, clinic))
     return _totp(key).get_provisioning_uri(user, issuer).replace("+", "%20")
 
 
 def step_of(key: str, typed: str, now_s: int) -> int:
     """The time step of a code, which may be one step off (RFC 6238 5.2); 0 if it is wrong."""
-    code, now = "".join(str(int(each)) for each in typed if each.isdecimal()), now_s // STEP_S
+    code = "".join(str(int(char)) for char in typed if char.isdecimal())
+    now = now_s // STEP_S
     for step in (now + 1, now, now - 1):
         if hmac.compare_digest(_totp(key).generate(step * STEP_S), code.encode()):
             return step

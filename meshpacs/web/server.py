@@ -194,14 +194,16 @@ class _Server:
         for requests in self._requests.values():
             requests.end_if_idle()
         if self._stop_requests is not None:
-            await self._end([each for each in self._open if each not in self._awaiting_stop])
+            await self._end(
+                [connection for connection in self._open if connection not in self._awaiting_stop]
+            )
             self._stop_requests.others_ended.set()
             for answered in list(self._awaiting_stop.values()):
                 await answered.wait()
         await self._end(list(self._open))
 
     async def _end(self, connections: list[HttpConnection]) -> None:
-        ending = {each: self._open[each] for each in connections}
+        ending = {connection: self._open[connection] for connection in connections}
         with trio.move_on_after(FINISH_S):
             for _, ended in ending.values():
                 await ended.wait()

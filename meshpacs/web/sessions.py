@@ -69,9 +69,12 @@ class Sessions:
         It replaces the browser's session with the secret `before`. If that was the same user's,
         its kept values stay, even if it has ended: open views refer to them.
         """
-        now, old = self._clock(), self._sessions.pop(_digest(before), None)
+        now = self._clock()
+        old = self._sessions.pop(_digest(before), None)
         session = old if old and old.user == user else Session(user, user_secrets, now, now)
-        session.secrets, session.began_s, session.ends_s = user_secrets, now, now + idle_s
+        session.secrets = user_secrets
+        session.began_s = now
+        session.ends_s = now + idle_s
         if len(self._sessions) >= MAX_SESSIONS:
             self._sessions.popitem(last=False)
         secret = secrets.token_urlsafe(32)

@@ -132,7 +132,7 @@ class TokenFile:
     def __init__(self, file: Path) -> None:
         """`find` reads the file when it has changed."""
         self._tokens = WatchedFile[dict[str, Token]](
-            file, lambda f: {e.sha256: e for e in read_tokens(f)}, {}
+            file, lambda f: {token.sha256: token for token in read_tokens(f)}, {}
         )
 
     def find(self, text: str) -> Token | None:

@@ -50,7 +50,8 @@ async def uploaded_file(
     length = request.headers.get("content-length", "")
     if too_large and length.isdecimal() and int(length) > limit:
         raise too_large()
-    file, fault = node.temporary_file(), None
+    file = node.temporary_file()
+    fault = None
     try:
         async with aclosing(body_pieces(request)) as pieces:
             async for piece in pieces:

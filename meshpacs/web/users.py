@@ -236,7 +236,7 @@ def withdraw_rights(file: Path, name: str, credentials: Collection[str]) -> None
         for credential, without in user.rights.items():
             changed = replace(changed, **without) if credential in credentials else changed
         users[users.index(user)] = changed
-    rights = ", ".join(each.split()[0] for each in credentials)
+    rights = ", ".join(credential.split()[0] for credential in credentials)
     record_change(file.parent, f"user {name}: withdrawn again after a restore: {rights}")
 
 
@@ -322,7 +322,8 @@ def _is_common(password: str, name: str) -> bool:
 
 
 def _argon2id(password: str) -> str:
-    operations, memory = argon2id.OPSLIMIT_INTERACTIVE, argon2id.MEMLIMIT_INTERACTIVE
+    operations = argon2id.OPSLIMIT_INTERACTIVE
+    memory = argon2id.MEMLIMIT_INTERACTIVE
     return argon2id.str(password.encode(), operations, memory).decode("ascii")
 
 
@@ -339,7 +340,7 @@ class UserFile:
         """`find` reads the file when it has changed."""
         self.file = file
         self._users = WatchedFile[dict[str, User]](
-            file, lambda f: {_key(e.name): e for e in read_users(f)}, {}
+            file, lambda f: {_key(user.name): user for user in read_users(f)}, {}
         )
 
     def find(self, name: str) -> User | None:
@@ -353,7 +354,7 @@ class UserFile:
 
     def problems(self) -> Iterator[Problem]:
         """Report an unusable file, and users whose restored password had been replaced."""
-        if names := ", ".join(each.name for each in self._users.now.values() if not each.password):
+        if names := ", ".join(user.name for user in self._users.now.values() if not user.password):
             yield Problem(
                 Health.DEGRADED,
                 "These users cannot sign in, as a restore has lost their new passwords: {names}.",

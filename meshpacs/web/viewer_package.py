@@ -125,7 +125,8 @@ def _examine(file: BufferedIOBase) -> ViewerPackage:
         )
     file.seek(0)
     digest = b64encode(hashlib.file_digest(file, "sha512").digest()).decode()
-    version, files = "", set[str]()
+    version = ""
+    files = set[str]()
     try:
         for path, content in _members(file):
             if path == DIST.with_name("package.json"):

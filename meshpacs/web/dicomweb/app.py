@@ -54,9 +54,13 @@ INSTANCE = f"{SERIES}/instances/{{instance}}"
 def dicomweb_app(node: WholeNode, callers: Callers) -> ASGIApp:
     """Return DICOMweb as an ASGI application that checks each caller."""
     routes = [
-        Route(root + each.path, ErrorHandler(partial(each.endpoint, node)), methods=[each.method])
+        Route(
+            root + operation.path,
+            ErrorHandler(partial(operation.endpoint, node)),
+            methods=[operation.method],
+        )
         for root, table in ((ROOT, OPERATIONS), ("/collections/{collection}", OF_COLLECTIONS))
-        for each in table
+        for operation in table
     ]
     # Routes are tried in turn, and viewers request thousands of single instances.
     routes.sort(key=lambda route: not route.path.startswith(ROOT + INSTANCE))
@@ -123,7 +127,10 @@ def _search_parameters(level: Level) -> tuple[Parameter, ...]:
         Parameter("emptyvaluematching", 'Whether "" matches a missing value.', "boolean"),
         Parameter("multiplevaluematching", "Whether all values of a list must match.", "boolean"),
         ACCEPT,
-        *(Parameter(each.keyword, "The attribute must match.") for each in attributes_to(level)),
+        *(
+            Parameter(attribute.keyword, "The attribute must match.")
+            for attribute in attributes_to(level)
+        ),
     )
 
 

@@ -51,7 +51,8 @@ def wadl(operations: Sequence[Operation], root: str) -> bytes:
     for operation in operations:
         path = ""
         for segment in operation.path.strip("/").split("/"):
-            above, path = by_path[path], f"{path}/{segment}"
+            above = by_path[path]
+            path = f"{path}/{segment}"
             if path not in by_path:
                 by_path[path] = _add_resource(above, segment)
         _add_method(by_path[path], operation)

@@ -25,9 +25,9 @@ COLLECTION_PATH = re.compile(
 
 def collection_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
     """The operations on studies, for a collection."""
-    for each in operations:
-        what = each.what.replace("the archives of all clinics", "the collection")
-        yield replace(each, what=what, endpoint=partial(_answer, each.endpoint))
+    for operation in operations:
+        what = operation.what.replace("the archives of all clinics", "the collection")
+        yield replace(operation, what=what, endpoint=partial(_answer, operation.endpoint))
 
 
 async def _answer(endpoint: Endpoint, node: WholeNode, request: Request) -> ASGIApp:

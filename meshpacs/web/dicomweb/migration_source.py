@@ -88,10 +88,10 @@ class _Session:
         if self._socket is not None:
             with suppress(OSError):
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # below TLS
-        for each in (self._response, self._connection):
-            if each is not None:
+        for resource in (self._response, self._connection):
+            if resource is not None:
                 with suppress(OSError):
-                    each.close()
+                    resource.close()
         self._connection = self._socket = self._response = None
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
@@ -148,7 +148,8 @@ class _Session:
         )
 
     async def find(self, level: Level, keys: Keys) -> Answer:
-        path, matched = "/studies", dict(keys)
+        path = "/studies"
+        matched = dict(keys)
         if level is not Level.STUDY:
             path += f"/{_quoted(matched.pop(STUDY_INSTANCE_UID))}/series"
         if level is Level.IMAGE:
@@ -158,7 +159,9 @@ class _Session:
             for tag, text in matched.items()
         ]
         rows: dict[tuple[str, ...], Keys] = {}
-        offset, pages, overlaps = 0, list(self._pages), False
+        offset = 0
+        pages = list(self._pages)
+        overlaps = False
         while offset < MAX_MIGRATION_MATCHES:
             response = await self._get_page(path, query, offset, pages)
             if response.status == 404 and level is not Level.STUDY:
@@ -218,7 +221,7 @@ class _Session:
                 f"{self._address.netloc} has not answered with complete DICOM JSON.",
                 CHECK_ADDRESS,
             ) from error
-        return [{tag: _first(each.get(f"{tag:08X}", {})) for tag in keys} for each in found]
+        return [{tag: _first(row.get(f"{tag:08X}", {})) for tag in keys} for row in found]
 
     async def retrieve(self, method: str, part: Part, sink: Sink) -> str:
         del method
@@ -226,8 +229,8 @@ class _Session:
         if part.series:
             path += f"/series/{_quoted(part.series)}"
         failure = ""
-        for each in [f"{path}/instances/{_quoted(uid)}" for uid in part.instances] or [path]:
-            response = await self._get(each, AS_STORED)
+        for url in [f"{path}/instances/{_quoted(uid)}" for uid in part.instances] or [path]:
+            response = await self._get(url, AS_STORED)
             try:
                 if response.status in (200, 206):
                     failure = await self._store_parts(response, sink) or failure
@@ -242,7 +245,8 @@ class _Session:
         boundary = response.headers.get_boundary()
         if not boundary:
             return f"{self._address.netloc} has not answered with DICOM files."
-        reader, failure = MultipartReader(boundary), ""
+        reader = MultipartReader(boundary)
+        failure = ""
         receiver: InstanceReceiver | None = None
         async with AsyncExitStack() as receiving:
             while data := await self._in_thread(partial(response.read, MIB)):
@@ -256,7 +260,8 @@ class _Session:
                         elif receiver is not None:
                             await receiver.commit()
                     except InstanceNotStored as fault:
-                        receiver, failure = None, refused_here(fault.what)
+                        receiver = None
+                        failure = refused_here(fault.what)
         return failure if reader.complete else f"{self._address.netloc} has broken off its answer."
 
 
@@ -268,6 +273,6 @@ def _first(attribute: dict[str, Any]) -> str:
     values = attribute.get("Value")
     value = values[0] if isinstance(values, list) and values else None
     if isinstance(value, dict):  # a person's name
-        groups = (value.get(each) for each in ("Alphabetic", "Ideographic", "Phonetic"))
-        return "=".join(each if isinstance(each, str) else "" for each in groups).rstrip("=")
+        groups = (value.get(name) for name in ("Alphabetic", "Ideographic", "Phonetic"))
+        return "=".join(group if isinstance(group, str) else "" for group in groups).rstrip("=")
     return str(value) if isinstance(value, str | int) else ""

@@ -25,15 +25,17 @@ PERSON = "meshpacs.person"
 
 def patient_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
     """The operations that search and retrieve, for the studies of one person."""
-    for each in operations:
-        if each.method == "GET" and each.path.startswith(("/studies", "/series", "/instances")):
+    for operation in operations:
+        if operation.method == "GET" and operation.path.startswith(
+            ("/studies", "/series", "/instances")
+        ):
             yield replace(
-                each,
-                name=f"{each.name}OfPatient",
-                path=f"/patients/{{patient}}{each.path}",
-                what=f"{each.what[:-1]}, of one person's studies.",
-                endpoint=partial(_answer, each.endpoint),
-                statuses=tuple(sorted({*each.statuses, 404})),
+                operation,
+                name=f"{operation.name}OfPatient",
+                path=f"/patients/{{patient}}{operation.path}",
+                what=f"{operation.what[:-1]}, of one person's studies.",
+                endpoint=partial(_answer, operation.endpoint),
+                statuses=tuple(sorted({*operation.statuses, 404})),
             )
 
 

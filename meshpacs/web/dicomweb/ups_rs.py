@@ -159,10 +159,8 @@ async def _update(node: WholeNode, request: Request) -> Response:
 
 async def _change_state(node: WholeNode, request: Request) -> Response:
     body = await _read_item(request)
-    wanted, uid = (
-        str(work_item_rules.first_value(body, work_item_rules.STATE)),
-        str(work_item_rules.first_value(body, work_item_rules.TRANSACTION_UID)),
-    )
+    wanted = str(work_item_rules.first_value(body, work_item_rules.STATE))
+    uid = str(work_item_rules.first_value(body, work_item_rules.TRANSACTION_UID))
     await node.work_items.change(
         request.path_params["workitem"],
         lambda item: work_item_rules.moved(item, wanted, uid, now()),
@@ -192,7 +190,8 @@ async def _search(node: WholeNode, request: Request) -> Response:
         for name, value in request.query_params.multi_items()
         if name.lower() not in OPTIONS
     ]
-    limit, offset = _number(request, "limit", MAX_WORK_ITEMS), _number(request, "offset", 0)
+    limit = _number(request, "limit", MAX_WORK_ITEMS)
+    offset = _number(request, "offset", 0)
     on = {n.lower() for n, value in request.query_params.multi_items() if value.lower() == "true"}
     rules = replace(
         RULES, empty_value="emptyvaluematching" in on, multiple_value="multiplevaluematching" in on
@@ -276,7 +275,8 @@ def read_filter(pairs: Iterable[tuple[str, str]]) -> Record:
     """
     record: Record = {}
     for path, text in pairs:
-        inner, *steps = record, *path.split(".")
+        inner = record
+        steps = path.split(".")
         for number, name in enumerate(steps, 1):
             tag = tag_of(name)
             known = None if tag is None else dictionary_entry(tag)
@@ -304,7 +304,8 @@ def matches_filter(words: str, item: work_item_rules.Json) -> bool:
 
 
 async def _subscribe(node: WholeNode, request: Request) -> Response:
-    title, uid = _title(request), request.path_params["workitem"]
+    title = _title(request)
+    uid = request.path_params["workitem"]
     words = request.query_params.get("filter", "")
     if uid == FILTERED_WORKLIST:
         if not words:

@@ -64,12 +64,13 @@ def _translated(language: str, text: str) -> Iterator[_Piece]:
     """Fill in the values. Only translations have links: other texts may come from users."""
     key, values = (text.template, text.values) if isinstance(text, Phrase) else (text or "", {})
     is_english = key not in translations(language)
-    template, at = translations(language).get(key, key), 0
+    template = translations(language).get(key, key)
+    at = 0
     for found in _MARKUP.finditer(template):
         yield _Piece(template[at : found.start()], is_english=is_english)
         at = found.end()
         if found["code"]:
-            code = PLACEHOLDER.sub(lambda each: values.get(each["name"], each[0]), found["code"])
+            code = PLACEHOLDER.sub(lambda match: values.get(match["name"], match[0]), found["code"])
             yield _Piece(code, is_code=True)
         elif found["label"] and not is_english:
             yield _Piece(found["label"], path=found["path"])

@@ -49,5 +49,5 @@ GUIDES = {
 
 def guide_for(path: str) -> str:
     """The guide with the longest matching path, or the manual's index if there is none."""
-    matches = [each for each in GUIDES if path.startswith(each)]
+    matches = [prefix for prefix in GUIDES if path.startswith(prefix)]
     return GUIDES[max(matches, key=len)] if matches else INDEX

@@ -55,19 +55,21 @@ class QuestionViews(Views):
         error: LocalFault | None = None,
     ) -> Response:
         """The form, with the patient's studies in this archive. No other clinic is asked."""
-        node, study = self._node, request.path_params["study"]
-        person, read = await node.patients.person_of(study), node.context.executor.read
+        node = self._node
+        study = request.path_params["study"]
+        person = await node.patients.person_of(study)
+        read = node.context.executor.read
         await read(node.questions.rules.check_study, study)
         query = person.narrowed(Query(Level.STUDY))
         assert query is not None
         found = filter(person.has, (await node.patients.search(query, local_only=True)).matches)
-        studies = {study_uid_of(each): readable(each.record) for each in (person.study, *found)}
+        studies = {study_uid_of(match): readable(match.record) for match in (person.study, *found)}
         return self._writer.page(
             request,
             "question_new.html",
             study=study,
             patient=person.patient,
-            studies=sorted(studies.items(), key=lambda each: each[1].get("StudyDate", ""))[::-1],
+            studies=sorted(studies.items(), key=lambda item: item[1].get("StudyDate", ""))[::-1],
             receivers=node.questions.clinics(),
             needs_consent=await read(node.questions.rules.without_consent, tuple(studies)),
             fields=fields or ImmutableMultiDict(study=study, urgency="routine"),
@@ -101,7 +103,8 @@ class QuestionViews(Views):
 
         With `part`, show only its state, which does not open the question.
         """
-        questions, name = self._node.questions, request.path_params["question"]
+        questions = self._node.questions
+        name = request.path_params["question"]
         if "part" in request.query_params:
             question = await questions.view(name)
             return self._writer.page(request, "question_state.html", question=question)
@@ -109,7 +112,7 @@ class QuestionViews(Views):
             request,
             "question.html",
             question=await questions.open(name),
-            reports={each.uid: each for each in await questions.reports(name)},
+            reports={report.uid: report for report in await questions.reports(name)},
             fields={"text": text, "report": "on"},
             longest=MAX_QUESTION_CHARACTERS,
             error=error,
@@ -117,7 +120,8 @@ class QuestionViews(Views):
 
     @post("/questions/{question}", UserRole.STAFF)
     async def reply(self, request: Request) -> Response:
-        questions, name = self._node.questions, request.path_params["question"]
+        questions = self._node.questions
+        name = request.path_params["question"]
         text = (form := await read_form(request)).get("text", "")
         doctor = self._doctor(request)
         try:

@@ -80,7 +80,9 @@ class SignIn(Views):
     async def sign_in(self, request: Request) -> Response:
         """Begin a session, or say what is wrong."""
         form = await read_form(request)
-        name, to, texts = form.get("name", ""), _local_path(form.get("next", "")), texts_of(request)
+        name = form.get("name", "")
+        to = _local_path(form.get("next", ""))
+        texts = texts_of(request)
         if problem := _delay(request, self._delays, name):
             return self._form(request, to, name, problem, 429)
         user = await self._is_right(request, name, form.get("password", ""))
@@ -97,8 +99,10 @@ class SignIn(Views):
     @post("/sign-in/code", role=None)
     async def check_code(self, request: Request) -> Response:
         """The second step of a sign-in. A user's first code completes the set-up of the app."""
-        form, texts = await read_form(request), texts_of(request)
-        ticket, to = form.get("ticket", ""), _local_path(form.get("next", ""))
+        form = await read_form(request)
+        texts = texts_of(request)
+        ticket = form.get("ticket", "")
+        to = _local_path(form.get("next", ""))
         waiting = self._tickets.find(ticket, prolong=False)
         user = self._callers.users.find(waiting.user) if waiting else None
         if waiting is None or user is None or user.secrets != waiting.secrets:
@@ -107,7 +111,8 @@ class SignIn(Views):
             return self._code_form(request, user, ticket, to, problem, 429)
         self._code_delays.failed(user.name)
         act_for(_person(request, user.name))
-        key, now_s = user.totp_key or second_factor.key_from(ticket), wall_us() // SECOND
+        key = user.totp_key or second_factor.key_from(ticket)
+        now_s = wall_us() // SECOND
         step = second_factor.step_of(key, form.get("code", ""), now_s)
         use = partial(use_code, self._callers.users.file, user, key, step)
         if not step or (proven := await trio.to_thread.run_sync(use)) is None:
@@ -119,10 +124,8 @@ class SignIn(Views):
         self._tickets.end(ticket)
         response = self._admit(request, proven, to, "with a code")
         if "remember" in form:
-            proof, options = (
-                second_factor.browser_proof(proven.secrets, now_s),
-                _private(request, "/sign-in"),
-            )
+            proof = second_factor.browser_proof(proven.secrets, now_s)
+            options = _private(request, "/sign-in")
             response.set_cookie(_browser_cookie(user), proof, second_factor.REMEMBER_S, **options)
         return response
 
@@ -131,10 +134,8 @@ class SignIn(Views):
     ) -> Response:
         values = {"next": to, "ticket": ticket, "problem": problem, "new_key": ""}
         if not user.totp_key:
-            key, clinic = (
-                second_factor.key_from(ticket),
-                self._node.names().get(self._node.node, ""),
-            )
+            key = second_factor.key_from(ticket)
+            clinic = self._node.names().get(self._node.node, "")
             code = segno.make(second_factor.key_uri(key, user.name, f"meshpacs {clinic}"))
             values |= {"new_key": key, "picture": code.svg_data_uri(scale=4, light="white")}
         return self._writer.page(request, "sign_in_code.html", status=status, **values)
@@ -211,7 +212,8 @@ class SignIn(Views):
     async def change_password(self, request: Request) -> Response:
         """Give the user another password. All sessions end but this one."""
         session_of(caller_of(request))  # else a token of the same name would replace the code
-        form, name = await read_form(request), caller_of(request).name
+        form = await read_form(request)
+        name = caller_of(request).name
         if problem := _delay(request, self._delays, name):
             return self._writer.page(request, "password.html", problem=problem, status=429)
         if not await self._is_right(request, name, form.get("old", "")):

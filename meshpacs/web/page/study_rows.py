@@ -63,8 +63,10 @@ class StudyRow(Frozen):
     @property
     def title(self) -> str:
         """The study's description, preceded by those modalities that it does not start with."""
-        modalities = [each for each in self.modalities if each not in NO_IMAGES] or self.modalities
-        unnamed = [each for each in modalities if not self.description.startswith(each)]
+        modalities = [
+            modality for modality in self.modalities if modality not in NO_IMAGES
+        ] or self.modalities
+        unnamed = [modality for modality in modalities if not self.description.startswith(modality)]
         return " ".join([*unnamed, self.description]).strip()
 
 
@@ -82,7 +84,9 @@ def study_row(node: WholeNode, match: Match, names: Mapping[NodeId, str]) -> Stu
         names=readable_names(stripped_text(record, PATIENT_NAME)),
         number=patient_id.number,
         issuer=issuer_name(node, patient_id, match.origin, names),
-        linked=tuple(replace(each, issuer=issuer_name(node, each, None, names)) for each in linked),
+        linked=tuple(
+            replace(number, issuer=issuer_name(node, number, None, names)) for number in linked
+        ),
         born=text("PatientBirthDate"),
         sex=text("PatientSex"),
         description=text("StudyDescription"),
@@ -96,12 +100,12 @@ def study_row(node: WholeNode, match: Match, names: Mapping[NodeId, str]) -> Stu
         at_least=match.unresolved,
         clinics=tuple(
             Clinic(
-                names.get(each) or short(each),
-                each == node.node,
-                each in match.partial,
-                each in match.owners,
+                names.get(holder) or short(holder),
+                holder == node.node,
+                holder in match.partial,
+                holder in match.owners,
             )
-            for each in match.holders
+            for holder in match.holders
         ),
         snippet=match.snippet,
         is_mixed=node.patients.is_mixed(match.patients),
@@ -120,7 +124,8 @@ def candidates(node: WholeNode, timeline: Timeline, relation: Relation) -> list[
     names = node.names()
     return [
         Candidate(
-            [study_row(node, e, names) for e in studies], timeline.person.comparison(studies[0])
+            [study_row(node, study, names) for study in studies],
+            timeline.person.comparison(studies[0]),
         )
         for studies in timeline.by_patient(relation)
     ]

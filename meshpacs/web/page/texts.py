@@ -28,7 +28,8 @@ DAYS = {"en": "{0}-{1}-{2}", "de": "{2}.{1}.{0}"}
 
 _FORMS: Mapping[object, str] = {1: "one", 2: "two"}
 
-_DATE, _TIME = re.compile(r"(\d{4})[-.]?(\d{2})[-.]?(\d{2})"), re.compile(r"(\d\d):?(\d\d)?")
+_DATE = re.compile(r"(\d{4})[-.]?(\d{2})[-.]?(\d{2})")
+_TIME = re.compile(r"(\d\d):?(\d\d)?")
 
 
 class Texts(Frozen):
@@ -43,9 +44,9 @@ class Texts(Frozen):
         text = self._texts[section][name]
         if not isinstance(text, str):
             text = text.get(_FORMS.get(values["n"], "other"), text["other"])
-        for each, value in values.items():
+        for placeholder, value in values.items():
             if isinstance(value, int):
-                values[each] = self.number(value)
+                values[placeholder] = self.number(value)
         return text.format_map(values)
 
     def event(self, name: str, fields: Mapping[str, object], user: str) -> str:
@@ -74,9 +75,11 @@ class Texts(Frozen):
     def size(self, count: int) -> str:
         """A number of bytes in the largest unit that fits, in powers of 1000."""
         units = ["kB", "MB", "GB", "TB"]
-        amount, unit = count / 1000, units.pop(0)
+        amount = count / 1000
+        unit = units.pop(0)
         while amount >= 1000 and units:
-            amount, unit = amount / 1000, units.pop(0)
+            amount = amount / 1000
+            unit = units.pop(0)
         written = f"{amount:.0f}" if amount >= 100 or unit == "kB" else f"{amount:.1f}"
         return f"{written.replace('.', POINTS[self.language])} {unit}"
 
@@ -135,8 +138,8 @@ def languages() -> tuple[str, ...]:
 def preferred_language(chosen: str, accepted: str) -> str:
     """The language that a user has chosen, else the first known one of Accept-Language."""
     known = languages()
-    for each in [chosen, *accepted.split(",")]:
-        language = each.partition(";")[0].strip().lower().partition("-")[0]
+    for choice in [chosen, *accepted.split(",")]:
+        language = choice.partition(";")[0].strip().lower().partition("-")[0]
         if language in known:
             return language
     return DEFAULT

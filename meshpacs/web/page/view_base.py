@@ -58,7 +58,8 @@ FINDINGS = (
 )  # fmt: skip
 """Functions that templates share with the commands, so that both report the same findings."""
 
-TEMPLATES.globals |= {"readable": person_name} | {each.__name__: each for each in FINDINGS}
+TEMPLATES.globals |= {"readable": person_name}
+TEMPLATES.globals |= {function.__name__: function for function in FINDINGS}
 
 LANGUAGE_COOKIE = "meshpacs-language"
 
@@ -155,14 +156,18 @@ class PageWriter:
         shared = {
             "clinic": self.node.names().get(self.node.node, ""),
             "clinics": self.node.member_count(),
-            "requested": [e.state.decision for e in self.node.collections.all() if e.is_source],
+            "requested": [
+                collection.state.decision
+                for collection in self.node.collections.all()
+                if collection.is_source
+            ],
             "has_questions": self.node.questions.are_offered(),
             "count_questions": self.node.questions.count,
             "todo_counts": self.todo_counts,
             "start": self.start,
             "guide": guide_for(path_of(request)),
-            "has_collections": any(not each.definition.community for each in read),
-            "has_cases": any(each.definition.community for each in read),
+            "has_collections": any(not collection.definition.community for collection in read),
+            "has_cases": any(collection.definition.community for collection in read),
             "can_render": bool(self.node.renderable),
             "full_viewer": self.viewer_files.package is not None,
         }
@@ -224,7 +229,8 @@ def render(request: Request, template: str, **values: object) -> str:
     address), `static` (file to address), `caller`, `languages`, and `to_todo` (the query with
     which a form returns to "To do").
     """
-    texts, caller = texts_of(request), request.scope.get(CALLER)
+    texts = texts_of(request)
+    caller = request.scope.get(CALLER)
     url = partial(address, request)
     may_follow = caller is not None and caller.role is UserRole.ADMINISTRATOR
     shared = {
@@ -464,7 +470,7 @@ class ViewHandler:
 
 def _json_error(request: Request, error: MeshError, status: int) -> Response:
     what, mend = (
-        advice_text(texts_of(request).language, each) for each in (error.what, error.mend)
+        advice_text(texts_of(request).language, text) for text in (error.what, error.mend)
     )
     return JSONResponse({"what": what, "mend": mend}, status, HEADERS)
 

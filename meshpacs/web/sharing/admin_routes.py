@@ -54,7 +54,8 @@ class ShareRequests:
             LocalFault: the study is not here or restricted, or no meeting place is known.
             Unavailable: the study waits after a restore.
         """
-        study, executor = body.study_uid.strip(), self._node.context.executor
+        study = body.study_uid.strip()
+        executor = self._node.context.executor
         if not is_uid(study) or not any(map(str.isdigit, study)):
             raise LocalFault(
                 f"{study!r} is not a Study Instance UID.", "`meshpacs find` shows them."

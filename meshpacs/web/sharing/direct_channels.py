@@ -62,7 +62,9 @@ class DirectChannel:
         self._leave = asyncio.Event()
         self._channel: RTCDataChannel | None = None
         self._answer = ""
-        self._answered, self._opened, self._ended = trio.Event(), trio.Event(), trio.Event()
+        self._answered = trio.Event()
+        self._opened = trio.Event()
+        self._ended = trio.Event()
         self._sending = trio.Lock()
         self._burst = 0
         self._sent = trio.Event()
@@ -103,7 +105,8 @@ class DirectChannel:
             self._in_loop(self._write, message)
             self._burst += len(message)
             if self._burst >= BURST_BYTES:
-                self._burst, self._sent = 0, trio.Event()
+                self._burst = 0
+                self._sent = trio.Event()
                 self._in_loop(self._check_sent)
                 await self._sent.wait()
 
@@ -158,7 +161,9 @@ class DirectChannel:
         """Answer the offer, and stay until the channel has ended."""
         from webrtc import RTCConfiguration, RTCException, RTCIceServer, RTCPeerConnection
 
-        servers = [RTCIceServer(each.url, each.username, each.credential) for each in self._ice]
+        servers = [
+            RTCIceServer(server.url, server.username, server.credential) for server in self._ice
+        ]
         try:
             async with RTCPeerConnection(RTCConfiguration(servers)) as connection:
                 self._answer = await self._negotiate(connection)

@@ -131,7 +131,8 @@ async def _pass_on(
     socket: WebSocket, connection: ViewerConnection, ice: tuple[IceServer, ...]
 ) -> None:
     servers = [
-        {"urls": each.url, "username": each.username, "credential": each.credential} for each in ice
+        {"urls": server.url, "username": server.username, "credential": server.credential}
+        for server in ice
     ]
     await socket.send_text(msgspec.json.encode({"connected": True, "ice": servers}).decode())
 

@@ -32,7 +32,9 @@ POINT_BYTES = 65
 """An uncompressed point of P-256."""
 TAG_BYTES = 32
 
-VIEWER, HOLDER, SECRET = b"meshpacs/viewer/1\0", b"meshpacs/holder/1\0", b"meshpacs/share/1\0"
+VIEWER = b"meshpacs/viewer/1\0"
+HOLDER = b"meshpacs/holder/1\0"
+SECRET = b"meshpacs/share/1\0"
 
 
 class LinkSecret(Frozen):
@@ -62,7 +64,8 @@ class SealedChannel:
 
     def __init__(self, send_key: bytes, receive_key: bytes) -> None:
         """The keys come from the handshake."""
-        self._send, self._receive = AESGCM(send_key), AESGCM(receive_key)
+        self._send = AESGCM(send_key)
+        self._receive = AESGCM(receive_key)
         self._sent = self._received = 0
 
     def seal(self, message: bytes) -> bytes:

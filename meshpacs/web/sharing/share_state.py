@@ -26,7 +26,8 @@ async def present_state(node: WholeNode, shares: Shares, share: Share) -> ShareS
 
 
 async def _has_ended(node: WholeNode, share: Share) -> bool:
-    study, rules = share.study_uid, node.share_rules
+    study = share.study_uid
+    rules = node.share_rules
     decisions = rules.decisions(study)
     if share.decisions is None:
         decided = any(at_s >= share.created_us // SECOND for at_s in decisions.values())

@@ -29,7 +29,8 @@ def link_address(node: WholeNode, wanted: str = "", seen_at: str = "") -> LinkAd
     Raises:
         LocalFault: there is none, or the wanted member is no meeting place.
     """
-    config, names = node.context.config.config, node.names()
+    config = node.context.config.config
+    names = node.names()
     wanted = (wanted or config.sharing_through).strip()
     own = config.sharing_meeting_place.rstrip("/")
     if own and wanted.casefold() in ("", config.name.casefold()):
@@ -54,7 +55,7 @@ def link_address(node: WholeNode, wanted: str = "", seen_at: str = "") -> LinkAd
         )
     chosen = others.get(node.membership.find_member(wanted)) if wanted else None
     if chosen is None:
-        known = ", ".join(f"{names[each]} ({address})" for each, address in others.items())
+        known = ", ".join(f"{names[member]} ({address})" for member, address in others.items())
         raise NoLinkAddress(
             phrase("{wanted} is not a meeting place.", wanted=wanted)
             if wanted
@@ -67,7 +68,8 @@ def link_address(node: WholeNode, wanted: str = "", seen_at: str = "") -> LinkAd
 
 def _page_address(node: WholeNode, seen_at: str) -> str:
     """The page's HTTPS address for other hosts, which browsers need to open links; or ""."""
-    home, public = node.context.home, node.context.config.config.web_public_url
+    home = node.context.home
+    public = node.context.config.config.web_public_url
     for url in (public, seen_at):
         parts = urlsplit(url)
         if parts.scheme == "https" and parts.hostname and not is_loopback(parts.hostname):
@@ -78,7 +80,7 @@ def _page_address(node: WholeNode, seen_at: str) -> str:
     host, port = parse_address(listening)
     if is_loopback(host) or (credentials := read_credentials(home)) is None:
         return ""
-    certified = [each for each in hosts_of(credentials.own) if not is_loopback(each)]
+    certified = [host for host in hosts_of(credentials.own) if not is_loopback(host)]
     if is_wildcard(host) or host not in certified:
         host = next(iter(certified), host)
     return "" if is_wildcard(host) else f"https://{write_address(host, port)}"

@@ -57,11 +57,13 @@ class ShareViews(Views):
             found = await self._images.find(study, {"budget_us": SEARCH_US})
         if not found.matches:
             raise LocalFault("No clinic that answers has this study.", "Search for it again.")
-        node, address = self._writer.node, None
+        node = self._writer.node
+        address = None
         with suppress(NoLinkAddress):
             address = link_address(node, seen_at=_seen_at(request))
-        members, names = node.context.roster.members(), node.names()
-        links = [each for each in await self._requests.all() if each["study_uid"] == study]
+        members = node.context.roster.members()
+        names = node.names()
+        links = [share for share in await self._requests.all() if share["study_uid"] == study]
         picture = ""
         if shared is not None:
             code = segno.make(shared["link"], error="m", micro=False)
@@ -72,7 +74,7 @@ class ShareViews(Views):
             study=study,
             described=self._images.describe(texts_of(request), found),
             address=address,
-            places=[names[each] for each, member in members.items() if member.meeting_place],
+            places=[names[node_id] for node_id, member in members.items() if member.meeting_place],
             restricted=study in await node.gate.withheld(LinkVisitor()),
             why=await node.context.executor.read(node.recipients.why, LinkVisitor(), study),
             valid=VALID_S,

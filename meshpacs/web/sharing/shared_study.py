@@ -88,9 +88,13 @@ class SharedStudy:
             ("GET", "/download", self._download),
             ("POST", "/picture/{use}", self._note_picture),
             *(
-                (each.method, f"{ROOT}{each.path}", partial(self._dicomweb, each.endpoint))
-                for each in OPERATIONS
-                if each.name in DICOMWEB
+                (
+                    operation.method,
+                    f"{ROOT}{operation.path}",
+                    partial(self._dicomweb, operation.endpoint),
+                )
+                for operation in OPERATIONS
+                if operation.name in DICOMWEB
             ),
         )
         routes = [
@@ -201,10 +205,13 @@ class SharedStudy:
 
     async def _reports(self, request: Request) -> Response:
         """The reports in the shared series, with the key images in those series."""
-        study, series = await self._study(request), _viewing(request).share.series
+        study = await self._study(request)
+        series = _viewing(request).share.series
 
         def work() -> IncludedReports:
-            shared = [each for each in study.entries() if not series or each.series_uid in series]
+            shared = [
+                entry for entry in study.entries() if not series or entry.series_uid in series
+            ]
             return included_reports(study, shared)
 
         included = await self._node.context.executor.read(work)
@@ -212,7 +219,8 @@ class SharedStudy:
 
     async def _annotations(self, request: Request) -> ASGIApp:
         """The annotations that are stored with the images."""
-        share, texts = _viewing(request).share, texts_of(request)
+        share = _viewing(request).share
+        texts = texts_of(request)
         found = await self._find(share)
         return JSONResponse(
             await self._images.annotations(texts, share.study_uid, found, here=True)
@@ -228,7 +236,8 @@ class SharedStudy:
 
     async def _metadata(self, request: Request) -> Response:
         """The metadata of a series, compressed with zlib (PROTOCOL 9.5)."""
-        study, series = await self._study(request), request.path_params["series"]
+        study = await self._study(request)
+        series = request.path_params["series"]
         wanted = request.query_params.getlist("instance")
         executor = self._node.context.executor
 
@@ -265,14 +274,16 @@ class SharedStudy:
         return zip_download(self._node, medium, texts_of(request), made)
 
     async def _note_picture(self, request: Request) -> Response:
-        share, use = _viewing(request).share, request.path_params["use"]
+        share = _viewing(request).share
+        use = request.path_params["use"]
         if not share.download:
             return _no_download()
         return await note_picture(self._node, LinkVisitor(), share.study_uid, use)
 
     async def _instances(self, request: Request) -> ASGIApp:
         """Stream the data needed to verify the images of a series and to locate their frames."""
-        study, series = await self._study(request), request.path_params["series"]
+        study = await self._study(request)
+        series = request.path_params["series"]
         wanted = request.query_params.getlist("instance")
         executor = self._node.context.executor
         entries = await executor.read(lambda: entries_of_series(study, series, wanted))
@@ -294,8 +305,10 @@ class SharedStudy:
 
     async def _leaf(self, request: Request) -> ASGIApp:
         """One chunk of an image (PROTOCOL 9.1)."""
-        viewing, executor = _viewing(request), self._node.context.executor
-        study, index = await self._study(request), request.path_params["index"]
+        viewing = _viewing(request)
+        executor = self._node.context.executor
+        study = await self._study(request)
+        index = request.path_params["index"]
         root = Digest(bytes.fromhex(request.path_params["root"]))
 
         def work() -> bytes:

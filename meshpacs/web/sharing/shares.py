@@ -161,14 +161,14 @@ class Shares:
 
     def studies(self) -> set[str]:
         """The studies of the links that have not ended."""
-        return {each.study_uid for each in self.all() if self.state(each) not in ENDED}
+        return {share.study_uid for share in self.all() if self.state(share) not in ENDED}
 
     def has_local(self) -> bool:
         """Whether any link leads to this node's own page.
 
         Ended links count too, because the page must say that they have ended.
         """
-        return any(each.local for each in self._read().values())
+        return any(share.local for share in self._read().values())
 
     def find(self, wanted: bytes) -> Share | None:
         return self._read().get(wanted.hex())
@@ -181,7 +181,8 @@ class Shares:
         """
         if not 0 < new.for_s <= LONGEST_S:
             raise LocalFault("A link cannot be valid for that long.", "Choose up to a year.")
-        key, now_us = LinkSecret.new(self._clinic).key, self._now_us()
+        key = LinkSecret.new(self._clinic).key
+        now_us = self._now_us()
         code = f"{secrets.randbelow(10**CODE_DIGITS):0{CODE_DIGITS}}" if new.with_code else ""
         share = Share(
             share_id(key).hex(), key.hex(), new.study_uid, new.series, now_us,
@@ -191,9 +192,9 @@ class Shares:
         )  # fmt: skip
         async with self._changing:
             kept = {
-                each.id: each
-                for each in self._read().values()
-                if each.until_us + KEPT_S * SECOND > now_us
+                other.id: other
+                for other in self._read().values()
+                if other.until_us + KEPT_S * SECOND > now_us
             }
             if len(kept) >= MOST_SHARES:
                 raise LocalFault("There are {n} links.", "Revoke those not needed.").format(
@@ -210,9 +211,9 @@ class Shares:
         """
         async with self._changing:
             found = tuple(
-                replace(each, revoked=True)
-                for each in self._read().values()
-                if which in (each.id, each.study_uid) and self.state(each) not in ENDED
+                replace(share, revoked=True)
+                for share in self._read().values()
+                if which in (share.id, share.study_uid) and self.state(share) not in ENDED
             )
             if not found:
                 raise LocalFault(
@@ -244,7 +245,7 @@ class Shares:
             if state is not ShareState.OPEN:
                 return state
             if share.code and not digits:
-                return None  # no guess: a browser has tried to return
+                return None  # a reconnecting browser sends no code, which is not a wrong guess
             if share.code and not hmac.compare_digest(digits.encode(), share.code.encode()):
                 wrong = share.wrong_codes + 1
                 await self._replace(replace(share, wrong_codes=wrong))
@@ -259,11 +260,11 @@ class Shares:
             return ShareState.OPEN
 
     async def _replace(self, *changed: Share) -> None:
-        await self._write(self._read() | {each.id: each for each in changed})
+        await self._write(self._read() | {share.id: share for share in changed})
 
     def _read(self) -> dict[str, Share]:
         if self._shares is None:
-            self._shares = {each.id: each for each in self._file.now.shares}
+            self._shares = {share.id: share for share in self._file.now.shares}
         return self._shares
 
     async def _write(self, shares: dict[str, Share]) -> None:

@@ -36,7 +36,7 @@ async def store_annotations(node: WholeNode, share: Share, study: QueryResult, b
         for issuer in {*shown.values()}
     }
     opened = await node.gate.open(LinkVisitor(), share.study_uid, Event.OPENED)
-    images = {each.image for each in wanted.marks}
+    images = {mark.image for mark in wanted.marks}
 
     def documents() -> list[bytes]:
         marked = [

@@ -102,7 +102,9 @@ class _Session(Mutable, eq=False):
     def describe(self, what: set[str]) -> Json:
         """The present values of these fields."""
         values: Json = {
-            "people": [{"number": each.number, "name": each.name} for each in self.people.values()],
+            "people": [
+                {"number": person.number, "name": person.name} for person in self.people.values()
+            ],
             "leader": self.leader,
             "view": self.view,
             "marks": self.marks,
@@ -204,7 +206,7 @@ class Together:
 def _pass_on(person: _Person, said: _Connect) -> None:
     other = person.session.people.get(said.to) if person.session else None
     now_s = trio.current_time()
-    person.connects_sent_s = [each for each in person.connects_sent_s if each > now_s - 60]
+    person.connects_sent_s = [sent_s for sent_s in person.connects_sent_s if sent_s > now_s - 60]
     if other is None or len(person.connects_sent_s) >= CONNECTS_A_MINUTE:
         return
     person.connects_sent_s.append(now_s)
@@ -225,12 +227,14 @@ async def _tell(person: _Person, send: SendMessage) -> None:
     while True:
         await person.wake.wait()
         person.wake = trio.Event()
-        what, person.untold = person.untold, set()
+        what = person.untold
+        person.untold = set()
         assert person.session is not None
         if what:
             values = person.session.describe(what)
             await send(pack_event({"event": EVENT, "you": person.number, **values}))
-        connects, person.connects = person.connects, {}
+        connects = person.connects
+        person.connects = {}
         for number, description in connects.items():
             await send(pack_event({"event": CONNECT, "from": number, **description}))
         await trio.sleep(PAUSE_S)

@@ -31,7 +31,8 @@ class JsonList:
 
     def write(self, document: bytes) -> bytes:
         """Return the bytes of the next data set, given as DICOM JSON."""
-        separator, self._begun = b"," if self._begun else b"[", True
+        separator = b"," if self._begun else b"["
+        self._begun = True
         return separator + document
 
     def pieces(self, document: bytes) -> Iterator[bytes]:

@@ -46,7 +46,7 @@ def parse_accept(text: str) -> tuple[MediaRange, ...]:
             parts = []
         elif part != ";" and part.strip():
             parts.append(part.strip())
-    return tuple(media for _, media in sorted(ranges, key=lambda each: -each[0]))
+    return tuple(media for _, media in sorted(ranges, key=lambda pair: -pair[0]))
 
 
 def _parameter(text: str) -> tuple[str, str]:

@@ -70,7 +70,7 @@ def _values(vr: str, values: Sequence[Any]) -> Iterator[str]:
     for number, value in enumerate(values, 1):
         match vr:
             case "PN":
-                groups = "".join(_name_group(*each) for each in (value or {}).items())
+                groups = "".join(_name_group(*group) for group in (value or {}).items())
                 yield f'<PersonName number="{number}">{groups}</PersonName>'
             case _:
                 yield f'<Value number="{number}">{"" if value is None else _text(value)}</Value>'

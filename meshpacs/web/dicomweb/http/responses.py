@@ -40,7 +40,8 @@ def root_address(request: Request) -> str:
     root = quote(request.scope.get(COLLECTION_ROOT, "")) or root
     if configured := request.scope.get(PUBLIC_URL):
         return f"{configured}{root}"
-    scheme, host = request.headers.get("x-forwarded-proto", ""), request.headers.get("host", "")
+    scheme = request.headers.get("x-forwarded-proto", "")
+    host = request.headers.get("host", "")
     if not scheme and _HOST_AND_PORT.fullmatch(host):  # the usual case, without parsing a URL
         return f"{request.scope['scheme']}://{host}{root}"
     url = request.base_url
@@ -75,7 +76,7 @@ def warning_header(*texts: str) -> dict[str, str]:
 
 def _warning(text: str) -> str:
     """One entry of the Warning header. Characters that a header cannot contain become `?`."""
-    possible = "".join(each if _latin(each) else "?" for each in text)
+    possible = "".join(char if _latin(char) else "?" for char in text)
     escaped = possible.replace("\\", "\\\\").replace('"', '\\"')
     return f'299 meshpacs "{escaped}"'
 
@@ -95,8 +96,8 @@ def missing_members(report: CompletenessReport, names: Mapping[NodeId, str]) -> 
     )
     if len(missing) > MAX_NAMED:
         shown += f" and {len(missing) - MAX_NAMED} others"
-    answered = sum(each.status is Status.ANSWERED for each in report.asked)
-    gaps = "".join(f" {each.absence.what}" for each in missing[:MAX_NAMED] if each.absence)
+    answered = sum(member.status is Status.ANSWERED for member in report.asked)
+    gaps = "".join(f" {member.absence.what}" for member in missing[:MAX_NAMED] if member.absence)
     return f"{answered} of {len(report.asked)} clinics answered. Missing: {shown}.{limited}{gaps}"
 
 

@@ -89,7 +89,7 @@ class PageCache:
         """
         other = self._bookmarks.get((search, offset))
         if other is not None and other.readers:
-            earlier = min(mark, other, key=lambda each: each.last)
+            earlier = min(mark, other, key=lambda candidate: candidate.last)
             mark = replace(earlier, readers=other.readers + 1)
         self._bookmarks.add((search, offset), mark, 1)
 

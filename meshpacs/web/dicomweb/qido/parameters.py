@@ -105,9 +105,13 @@ def read_search(
             )
     upper = {
         level,
-        *(each for each in levels_to(level) if attributes.UNIQUE_KEYS[each] not in path),
+        *(
+            ancestor
+            for ancestor in levels_to(level)
+            if attributes.UNIQUE_KEYS[ancestor] not in path
+        ),
     }
-    returned = {tag for each in upper for tag in RETURNED.get(each, ())}
+    returned = {tag for ancestor in upper for tag in RETURNED.get(ancestor, ())}
     returned |= {tag for tag, _ in query.keys}
     offered = {attribute.tag for attribute in attributes_to(level)}
     for field in fields:
@@ -120,10 +124,8 @@ def read_search(
             "Search in parts, such as StudyDate=20240101-20241231.",
         )
     order = {STUDY_DATE, STUDY_TIME, SERIES_NUMBER, INSTANCE_NUMBER} & offered
-    query, selects = (
-        replace(query, returns=tuple(sorted({*returned, *order, attributes.TIMEZONE_OFFSET}))),
-        None,
-    )
+    query = replace(query, returns=tuple(sorted({*returned, *order, attributes.TIMEZONE_OFFSET})))
+    selects = None
     if _is_true(options, "fuzzymatching"):
         query, selects = fuzzy_query(query)
     return SearchRequest(
@@ -132,7 +134,7 @@ def read_search(
         min(_number(options, "limit", MAX_WEB_MATCHES), MAX_WEB_MATCHES),
         offset,
         selects,
-        includes_issuer=any(attributes.ISSUER_OF_PATIENT_ID in _field(each) for each in fields),
+        includes_issuer=any(attributes.ISSUER_OF_PATIENT_ID in _field(field) for field in fields),
     )
 
 
@@ -182,8 +184,8 @@ def write_match(
 
 _PATHS: Mapping[Level, tuple[tuple[str, int], ...]] = {
     level: tuple(
-        (f"/{name}/", attributes.UNIQUE_KEYS[each])
-        for each, name in zip(
+        (f"/{name}/", attributes.UNIQUE_KEYS[ancestor])
+        for ancestor, name in zip(
             levels_to(level)[1:], ("studies", "series", "instances"), strict=False
         )
     )
@@ -197,7 +199,7 @@ def _path(level: Level, record: Record) -> str:
 
 def missing_answers(result: QueryResult) -> str:
     """A sentence that names the members whose matches may be missing; empty if there are none."""
-    if result.covered and result.report and any(each.lost for each in result.report.members):
+    if result.covered and result.report and any(member.lost for member in result.report.members):
         return "Lost studies may match."
     if result.is_indexing:
         silent = missing_members(result.report, result.names) if result.report else ""

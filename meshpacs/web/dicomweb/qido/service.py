@@ -43,7 +43,8 @@ async def search(level: Level, node: Served, request: Request) -> Response:
     }
     asked = read_search(level, path, request.query_params.multi_items())
     if isinstance(node, WholeNode):  # a collection has only pseudonyms
-        query, selects = asked.query, asked.selects
+        query = asked.query
+        selects = asked.selects
         if not asked.includes_issuer and person_in(request) is None:
             query, selects = await node.local_patients.without_strangers(query, selects)
         query, selects = node.finder.former_ids.in_query(query, selects)
@@ -80,7 +81,8 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
     continues = _is_in_kept_answer(kept, key, mark) if mark else asked.offset > 0
     page = kept.page(key, first, first + asked.limit) if continues else None
     if page is None:
-        revision, known = kept.revision(), kept.newest(key) if continues else None
+        revision = kept.revision()
+        known = kept.newest(key) if continues else None
         follows = mark.last if mark and known is None else ""
         work = partial(
             _search, node, replace(asked, offset=first), person_in(request), known, follows

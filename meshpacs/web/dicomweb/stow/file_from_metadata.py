@@ -74,7 +74,8 @@ def make_file(
     """
     document = {name.upper(): attribute for name, attribute in document.items()}
     address = str(document.get("7FE00010", {}).get("BulkDataURI") or "")
-    syntax, pixels = EXPLICIT_LITTLE, None
+    syntax = EXPLICIT_LITTLE
+    pixels = None
     if frames := _frames(address, find) if address else ():
         named = frames[0].transfer_syntax or transfer_syntax
         described, syntax, pixels = _pixels(document, frames, named, read, convert)
@@ -123,7 +124,8 @@ def _pixels(
     first = frames[0]
     # Uncompressed bulk data is little endian, whatever the transfer syntax (PS3.18 8.7.3.3.1).
     if first.media_type in ("", OCTETS) and named in ("", *UNCOMPRESSED_SYNTAXES):
-        size, needed = sum(part.length for part in frames), _native_size(document)
+        size = sum(part.length for part in frames)
+        needed = _native_size(document)
         if size >= needed > 0 or not read(first, 0, 8).startswith(pictures.SIGNATURES):
             if size < needed:
                 raise _refused(

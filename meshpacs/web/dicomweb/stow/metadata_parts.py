@@ -73,7 +73,8 @@ class MetadataStorage:
         metadata = self._metadata
         match event:
             case PartBegins(media_type, _, location):
-                self._part, self._part_start = event, self._bulk.size
+                self._part = event
+                self._part_start = self._bulk.size
                 self._parts += 1
                 is_metadata = media_type in JSON_TYPES | XML_TYPES and not location
                 self._metadata = bytearray() if is_metadata else None
@@ -93,7 +94,8 @@ class MetadataStorage:
             raise _too_many(f"{MAX_STORED_PARTS} parts or instances")
 
     def _end_bulk_part(self) -> None:
-        start, part = self._part_start, self._part
+        start = self._part_start
+        part = self._part
         length = self._bulk.size - start
         address = urljoin(self._address, part.location)
         self._bulk_parts.setdefault(address, []).append(

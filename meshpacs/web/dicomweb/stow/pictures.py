@@ -33,7 +33,8 @@ HEADER_BYTES = MIB
 MOST_BOXES = 1_000
 """Maximum child boxes that are searched in one box of an MP4 file."""
 
-JPEG, PNG = b"\xff\xd8\xff", b"\x89PNG\r\n\x1a\n"
+JPEG = b"\xff\xd8\xff"
+PNG = b"\x89PNG\r\n\x1a\n"
 JP2 = b"\0\0\0\x0cjP  "
 SIGNATURES = (JPEG, PNG, CODESTREAM, JP2)
 
@@ -110,7 +111,9 @@ def is_transport_stream(head: bytes) -> bool:
 def _jpeg(head: bytes) -> Picture:
     if (header := jpeg_header(head)) is None:
         raise _refused("The JPEG picture is damaged, or of a kind that DICOM does not have.")
-    marker, rows, samples = header.marker, header.rows, header.samples
+    marker = header.marker
+    rows = header.rows
+    samples = header.samples
     if marker == PROGRESSIVE or samples not in (1, 3) or not rows:
         return Picture((), method="ISO_10918_1")
     syntaxes: tuple[str, ...] = (JPEG_SYNTAXES[marker],)
@@ -122,7 +125,8 @@ def _jpeg(head: bytes) -> Picture:
         method = "ISO_14495_1" if is_lossy(head, NEAR_LOSSLESS) else ""
         syntaxes = (*(() if method else syntaxes), "JPEGLSNearLossless")
     elif marker != LOSSLESS:
-        method, syntaxes = "ISO_10918_1", (*syntaxes, "JPEGExtended12Bit")
+        method = "ISO_10918_1"
+        syntaxes = (*syntaxes, "JPEGExtended12Bit")
         ycbcr = "YBR_FULL_422", "YBR_FULL"
         colours = {True: ycbcr, False: ("RGB",), None: (*ycbcr, "RGB")}[header.is_transformed]
     return Picture(syntaxes, rows, header.columns, samples, header.bits, colours, method)
@@ -145,7 +149,7 @@ def _jpeg_2000(head: bytes) -> Picture:
     if header.is_transformed:
         colours = ("YBR_ICT" if lossy else "YBR_RCT",)
     return Picture(
-        tuple(each for each in syntaxes if not (lossy and "Lossless" in each)),
+        tuple(syntax for syntax in syntaxes if not (lossy and "Lossless" in syntax)),
         header.rows, header.columns, header.samples, header.bits, colours,
         "ISO_15444_1" if lossy else "", signed=header.is_signed, start=start,
     )  # fmt: skip
@@ -154,10 +158,12 @@ def _jpeg_2000(head: bytes) -> Picture:
 def _mpeg_2(head: bytes) -> Picture:
     """Read the sequence header (ITU-T H.262 6.2.2.1)."""
     (packed,) = struct.unpack_from(">L", head, head.index(SEQUENCE_HEADER) + 4)
-    columns, rows, rate = packed >> 20, packed >> 8 & 0xFFF, MPEG_2_RATES.get(packed & 0xF)
+    columns = packed >> 20
+    rows = packed >> 8 & 0xFFF
+    rate = MPEG_2_RATES.get(packed & 0xF)
     levels = ("MPEG2MPML", "MPEG2MPHL") if columns <= 720 and rows <= 576 else ("MPEG2MPHL",)
     return Picture(
-        (*levels, *(f"{each}F" for each in levels)), rows, columns, 3, 8, ("YBR_PARTIAL_420",),
+        (*levels, *(f"{level}F" for level in levels)), rows, columns, 3, 8, ("YBR_PARTIAL_420",),
         "ISO_13818_2", frame_ms=1000 / rate if rate else 0,
     )  # fmt: skip
 
@@ -187,7 +193,8 @@ def _mp4(read: Read, size: int) -> Picture:
         media = next(boxes(track, b"mdia"), (0, 0))
         if content(media, b"hdlr")[8:12] != b"vide":
             continue
-        times, entry = content(media, b"mdhd"), content(media, b"minf", b"stbl", b"stsd")
+        times = content(media, b"mdhd")
+        entry = content(media, b"minf", b"stbl", b"stsd")
         scale, duration = struct.unpack_from(">20xLQ" if times[0] else ">12xLL", times)
         columns, rows = struct.unpack_from(">HH", entry, 40)
         frames = int.from_bytes(content(media, b"minf", b"stbl", b"stsz")[8:12])
@@ -204,7 +211,7 @@ def _video_codec(entry: bytes) -> tuple[tuple[str, ...], int, str]:
     if (at := entry.find(b"avcC")) > 0 and entry[at + 5] <= 100 and entry[at + 7] <= 42:
         levels: tuple[str, ...] = ("MPEG4HP41", "MPEG4HP41BD") if entry[at + 7] <= 41 else ()
         levels += ("MPEG4HP422D", "MPEG4HP423D", "MPEG4HP42STEREO")
-        return (*levels, *(f"{each}F" for each in levels)), 8, "ISO_14496_10"
+        return (*levels, *(f"{level}F" for level in levels)), 8, "ISO_14496_10"
     if (at := entry.find(b"hvcC")) > 0 and (profile := entry[at + 5] & 0x1F) in (1, 2):
         keyword, bits = ("HEVCMP51", 8) if profile == 1 else ("HEVCM10P51", 10)
         return (keyword,), bits, "ISO_23008_2"

@@ -59,7 +59,8 @@ async def store_instances(node: Served, request: Request) -> Response:
             f'Send Content-Type: multipart/related; type="{DICOM}"; boundary=…',
         )
         return JSONResponse(error_json(fault), 415)
-    report, source = StoreReport(), f"DICOMweb client {caller.name}"
+    report = StoreReport()
+    source = f"DICOMweb client {caller.name}"
     study = request.path_params.get("study", "")
     storage = (
         FileStorage(node, source, study, report)
@@ -172,7 +173,8 @@ class FileStorage:
 
     async def discard(self) -> None:
         """Remove the data written so far for an incomplete file."""
-        receiver, self._receiver = self._receiver, None
+        receiver = self._receiver
+        self._receiver = None
         if receiver is not None:
             async with receiver:
                 pass  # leaving the context discards it

@@ -29,9 +29,10 @@ async def retrieve_bulk_data(node: Served, request: Request) -> ASGIApp:
     A video stays as it is, and a document can be requested in its own media type.
     """
     media = accepted_media(request)
-    multipart = any(each.name.startswith("multipart/") for each in media)
+    multipart = any(media_type.name.startswith("multipart/") for media_type in media)
     types = [
-        each.parameters.get("type", OCTETS).lower() if multipart else each.name for each in media
+        media_type.parameters.get("type", OCTETS).lower() if multipart else media_type.name
+        for media_type in media
     ]
     as_octets = any(t in (OCTETS, "application/*", "*/*") or t[:6] == "video/" for t in types)
     name = request.path_params["tag"].upper().zfill(8)
@@ -67,7 +68,8 @@ async def retrieve_bulk_data(node: Served, request: Request) -> ASGIApp:
                 content_type = frame_content_type(syntax, decoded=False)
                 value = await frame_value(frames, 1, decoded=False)
             else:
-                content_type, value = OCTETS, await _decoded_pixels(frames)
+                content_type = OCTETS
+                value = await _decoded_pixels(frames)
             return await send_value(request, reply, content_type, value, multipart=multipart)
 
     return retrieval(node, request, answer)
@@ -75,7 +77,8 @@ async def retrieve_bulk_data(node: Served, request: Request) -> ASGIApp:
 
 async def _decoded_pixels(frames: InstanceFrames) -> Value:
     """All frames one after another, with even length. Each is decoded when it is sent."""
-    number, frame = 1, await frames.decoded(await frames.find(1))
+    number = 1
+    frame = await frames.decoded(await frames.find(1))
     size = len(frame)
 
     async def read(start: int, end: int) -> bytes:
@@ -83,7 +86,8 @@ async def _decoded_pixels(frames: InstanceFrames) -> Value:
         pieces = []
         for index in range(start // size, min(-(-end // size), frames.count)):
             if index + 1 != number:
-                number, frame = index + 1, await frames.decoded(await frames.find(index + 1))
+                number = index + 1
+                frame = await frames.decoded(await frames.find(index + 1))
             pieces.append(frame[max(start - index * size, 0) : end - index * size])
         return b"".join(pieces).ljust(end - start, b"\0")
 

@@ -56,7 +56,9 @@ async def stored_value(study: OpenStudy, entry: InstanceEntry, name: str) -> Val
         LocalFault: there is none.
         MeshError: the instance cannot be read.
     """
-    read, size, syntax = study.reader(entry), entry.size_bytes, entry.transfer_syntax
+    read = study.reader(entry)
+    size = entry.size_bytes
+    syntax = entry.transfer_syntax
     found = await trio.to_thread.run_sync(find_bulk_value, read, size, syntax, name)
     if found is None:
         raise LocalFault(
@@ -67,7 +69,8 @@ async def stored_value(study: OpenStudy, entry: InstanceEntry, name: str) -> Val
 
     def part(start: int, end: int) -> bytes:
         word = 8 if found.big_endian else 1  # the longest word size
-        first, last = start - start % word, min(end + -end % word, found.length)
+        first = start - start % word
+        last = min(end + -end % word, found.length)
         data = read(found.start + first, last - first)
         if len(data) < last - first:
             raise Refused(Reason.TRUNCATED, "The data set ends within the value.")
@@ -147,7 +150,8 @@ async def send_value(
     before = after = b""
     if multipart:
         writer = MultipartWriter(content_type.partition(";")[0])
-        before, after = writer.part_head(about), writer.end()
+        before = writer.part_head(about)
+        after = writer.end()
         about = {"Content-Type": writer.content_type}
     await reply.start({**about, "Accept-Ranges": "bytes", **(headers or {})}, 206 if part else 200)
     await reply.write(before + first)

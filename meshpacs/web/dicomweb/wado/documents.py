@@ -20,7 +20,8 @@ from meshpacs.web.dicomweb.wado.byte_range import memory_value, send_value, stor
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply
 from meshpacs.web.dicomweb.wado.reports import report_html, report_text
 
-PDF, STL = "application/pdf", "model/stl"
+PDF = "application/pdf"
+STL = "model/stl"
 
 DOCUMENT_TYPES: Mapping[str, str] = {
     ENCAPSULATED_PDF: PDF,
@@ -37,7 +38,8 @@ REPORTS = "1.2.840.10008.5.1.4.1.1.88."
 REPORT_TYPES = ("text/html", "text/plain")
 """Media types of reports, the default one first."""
 
-DOCUMENT, DOCUMENT_LENGTH = "00420011", "00420015"
+DOCUMENT = "00420011"
+DOCUMENT_LENGTH = "00420015"
 
 NO_SNIFFING = {"X-Content-Type-Options": "nosniff"}
 
@@ -82,7 +84,8 @@ async def send_report(
     text = await trio.to_thread.run_sync(
         lambda: write(_attributes(study, entry), report_in(study, entry.sop_uid)).encode()
     )
-    content_type, value = f"{media_type}; charset=utf-8", memory_value(text)
+    content_type = f"{media_type}; charset=utf-8"
+    value = memory_value(text)
     return await send_value(
         request, reply, content_type, value, multipart=multipart, headers=SANDBOX
     )
@@ -90,9 +93,11 @@ async def send_report(
 
 def _choose(request: Request, offered: Sequence[str]) -> tuple[str, bool] | None:
     """The preferred media type, and whether it is wanted as a part; None if none is accepted."""
-    for each in accepted_media(request):
-        multipart = each.name.startswith("multipart/")
-        wanted = each.parameters.get("type", "*/*").lower() if multipart else each.name
+    for media_range in accepted_media(request):
+        multipart = media_range.name.startswith("multipart/")
+        wanted = (
+            media_range.parameters.get("type", "*/*").lower() if multipart else media_range.name
+        )
         wanted = "text/xml" if wanted == "application/xml" else wanted
         for media_type in offered:
             if wanted in (media_type, media_type.partition("/")[0] + "/*", "*/*"):

@@ -36,9 +36,9 @@ _KEYWORDS = {
 
 MEDIA_TYPES: Mapping[str, str] = {
     **{
-        uids.SYNTAX_KEYWORDS[each]: name
+        uids.SYNTAX_KEYWORDS[keyword]: name
         for name, keywords in _KEYWORDS.items()
-        for each in keywords
+        for keyword in keywords
     },
     **{
         uid: "video/mpeg" if syntax_keyword(uid).startswith("MPEG2") else "video/mp4"
@@ -72,11 +72,11 @@ def choose_format(
     """
     compressed = transfer_syntax in MEDIA_TYPES
     for decoded in (False, True) if decodable else (False,):
-        for each in media:
-            multipart = each.name in ("multipart/related", "multipart/*", "*/*")
-            content = each.parameters.get("type", "*/*") if multipart else each.name
+        for media_range in media:
+            multipart = media_range.name in ("multipart/related", "multipart/*", "*/*")
+            content = media_range.parameters.get("type", "*/*") if multipart else media_range.name
             wanted = content.lower().replace("/x-", "/").replace("+", "-")
-            syntax = each.parameters.get("transfer-syntax", "")
+            syntax = media_range.parameters.get("transfer-syntax", "")
             stored = media_type(transfer_syntax)
             if decoded or not compressed:
                 fits = wanted in (OCTETS, "application/*", "*/*") and syntax in (
@@ -90,7 +90,7 @@ def choose_format(
                 )  # fmt: skip
             if fits:
                 # A browser that plays a video accepts anything, but no parts.
-                alone = each.name == "*/*" and transfer_syntax in uids.VIDEOS
+                alone = media_range.name == "*/*" and transfer_syntax in uids.VIDEOS
                 return FrameFormat(decoded, multipart and not alone)
     return None
 

@@ -149,8 +149,11 @@ class InstanceSender:
         """Read and send the batch."""
         if not self._batch:
             return
-        batch, self._batch, self._batch_bytes = self._batch, [], 0
-        size, blocks = sum(map(piece_size, batch)), self._source.blocks(batch)
+        batch = self._batch
+        self._batch = []
+        self._batch_bytes = 0
+        size = sum(map(piece_size, batch))
+        blocks = self._source.blocks(batch)
         if not self._reply.started:
             # Read first, so that an error can still become the HTTP status.
             first = await self._source.in_thread(blocks.__next__)

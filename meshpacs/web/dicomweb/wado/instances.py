@@ -57,15 +57,16 @@ def accepted_syntaxes(media: Sequence[MediaRange], *, multipart: bool) -> Accept
     """Read which transfer syntaxes are accepted for files as parts, or for a single file."""
     syntaxes: list[str] = []
     default = False
-    for each in media:
+    for media_type in media:
         if multipart:
-            content = each.parameters.get("type", "*/*").lower()
+            content = media_type.parameters.get("type", "*/*").lower()
             names = {"multipart/related", "multipart/*", "*/*"}
         else:
-            content, names = each.name, {DICOM}
-        if each.name not in names or content not in (DICOM, "application/*", "*/*"):
+            content = media_type.name
+            names = {DICOM}
+        if media_type.name not in names or content not in (DICOM, "application/*", "*/*"):
             continue
-        syntax = each.parameters.get("transfer-syntax")
+        syntax = media_type.parameters.get("transfer-syntax")
         if syntax is None and content == DICOM:
             default = True
             syntaxes.append(EXPLICIT_LITTLE)

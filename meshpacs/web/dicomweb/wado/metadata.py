@@ -69,7 +69,9 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
 
 def _left_out(reasons: Mapping[str, str]) -> str:
     named = " ".join(f"{uid}: {why[:200]}" for uid, why in islice(reasons.items(), MOST_NAMED))
-    rest = " The metadata of each of the others gives its reason." * (len(reasons) > MOST_NAMED)
+    rest = ""
+    if len(reasons) > MOST_NAMED:
+        rest = " The metadata of each of the others gives its reason."
     return f"Instances left out, because they cannot be read: {len(reasons)}. {named}{rest}"
 
 
@@ -91,5 +93,6 @@ def _write(
             size += len(piece)
             if size > LEAF_BYTES:
                 yield b"".join(lines), False
-                lines, size = [], 0
+                lines = []
+                size = 0
     yield b"".join((*lines, writer.end())), True

@@ -63,9 +63,9 @@ class PictureFormat(Frozen):
 
 def choose_picture_format(media: Sequence[MediaRange]) -> PictureFormat | None:
     """Choose the first accepted format; JPEG if any picture is accepted. None without one."""
-    for each in media:
-        multipart = each.name in ("multipart/related", "multipart/*")
-        content = each.parameters.get("type", "*/*").lower() if multipart else each.name
+    for media_type in media:
+        multipart = media_type.name in ("multipart/related", "multipart/*")
+        content = media_type.parameters.get("type", "*/*").lower() if multipart else media_type.name
         if content in PICTURES:
             return PictureFormat(content, multipart)
         if content in ("image/*", "*/*"):

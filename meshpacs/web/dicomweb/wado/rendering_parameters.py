@@ -59,7 +59,7 @@ def _window(text: str) -> Window | None:
         return None
     center, width, function = [*text.split(","), "", ""][:3]
     name = function.strip().upper().replace("-", "_") or "LINEAR"
-    known = next((each for each in get_args(WindowFunction) if each == name), None)
+    known = next((function for function in get_args(WindowFunction) if function == name), None)
     if (
         known is None
         or text.count(",") not in (1, 2)

@@ -92,14 +92,16 @@ def _content(item: Json) -> list[_Entry]:
 
 
 def _value(item: Json) -> str:
-    parts = [_meaning(item, "ConceptCodeSequence"), *(_text(item, each) for each in VALUES)]
+    parts = [_meaning(item, "ConceptCodeSequence"), *(_text(item, keyword) for keyword in VALUES)]
     for measured in items_in(item, "MeasuredValueSequence"):
         units = [
-            _text(each, "CodeValue") for each in items_in(measured, "MeasurementUnitsCodeSequence")
+            _text(unit, "CodeValue") for unit in items_in(measured, "MeasurementUnitsCodeSequence")
         ]
         parts += _text(measured, "NumericValue"), *(unit for unit in units if unit != "1")
     parts.append(_meaning(item, "NumericValueQualifierCodeSequence"))
-    parts += (_text(e, "ReferencedSOPInstanceUID") for e in items_in(item, "ReferencedSOPSequence"))
+    parts += (
+        _text(sop, "ReferencedSOPInstanceUID") for sop in items_in(item, "ReferencedSOPSequence")
+    )
     return " ".join(filter(None, parts))
 
 

@@ -34,7 +34,9 @@ async def send_zip(
         raise Unavailable(f"Another clinic may have more of this study. {warning}", "Try again.")
     headers = {"Content-Type": ZIP, "Content-Disposition": "attachment"} | warning_header(warning)
     missing = set(entries)
-    series = {uid: number for number, uid in enumerate(sorted({e.series_uid for e in entries}), 1)}
+    series = {
+        uid: number for number, uid in enumerate(sorted({entry.series_uid for entry in entries}), 1)
+    }
 
     async def send(data: bytes | memoryview) -> None:
         if not reply.started:

@@ -59,7 +59,8 @@ def own_clinic(texts: Texts, status: StatusView, copies: CopiesView) -> Clinic:
         (texts("mesh.held_for_others"), texts.number(copies.held)),
         (texts("mesh.free"), texts.size(archive.disk_free_bytes)),
     ]
-    reached, reach = status.reached, "mesh.this"
+    reached = status.reached
+    reach = "mesh.this"
     if reached.dialled:
         reach = "mesh.this_direct"
     elif reached.relays:
@@ -96,7 +97,8 @@ def other_clinic(
         facts.append((texts("mesh.connection"), texts(f"mesh.connection_{peer.connection}")))
     rates = ""
     if history and max(history.bytes_in_per_s, history.bytes_out_per_s) >= BUSY_BYTES_PER_S:
-        received, sent = texts.size(history.bytes_in_per_s), texts.size(history.bytes_out_per_s)
+        received = texts.size(history.bytes_in_per_s)
+        sent = texts.size(history.bytes_out_per_s)
         rates = texts("mesh.rates", received=received, sent=sent)
         facts.append((texts("mesh.transfer"), rates))
     if member is not None and member.takes_part:

@@ -25,7 +25,8 @@ class MemberViews(Views):
 
         The page also says if its addresses work only on this host, or only in a private network.
         """
-        form, membership = await read_form(request), self._node.membership
+        form = await read_form(request)
+        membership = self._node.membership
         role = choice(Role, form.get("role", ""))
         expires_s = choice(EXPIRY_S.__getitem__, form.get("expires", ""))
         local = only_loopback(membership.advertised)

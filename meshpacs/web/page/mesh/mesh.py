@@ -34,8 +34,11 @@ from meshpacs.web.users import UserRole
 COUNT_S = 30.0
 """Seconds for which the number of problems is kept, since each view shows it."""
 
-OVERLAY_S, OVERLAY_WAIT_S = 120.0, 2.0
-"""Seconds for which the members' answers are kept, and that the view waits for their neighbours."""
+OVERLAY_S = 120.0
+"""Seconds for which the members' answers are kept."""
+
+OVERLAY_WAIT_S = 2.0
+"""Seconds that the view waits for the members to name their neighbours."""
 
 TTLS = range(1, MAX_TTL + 1)
 
@@ -45,7 +48,8 @@ class MeshViews(Views):
 
     def __init__(self, writer: PageWriter) -> None:
         super().__init__(writer)
-        self._count, self._counted_s = 0, -COUNT_S
+        self._count = 0
+        self._counted_s = -COUNT_S
         self._asked_s = -inf
         self._ring = Ring()
 
@@ -77,7 +81,8 @@ class MeshViews(Views):
         return JSONResponse({"troubles": count}, headers=HEADERS)
 
     def _note_count(self, count: int) -> None:
-        self._count, self._counted_s = count, trio.current_time()
+        self._count = count
+        self._counted_s = trio.current_time()
 
     @post("/mesh/test")
     async def test_query(self, request: Request) -> Response:
@@ -129,12 +134,15 @@ class MeshViews(Views):
         }
 
     async def _values(self, request: Request) -> dict[str, Any]:
-        node, texts = self._node, texts_of(request)
-        peers, overlay = await node.status.peers(), None
+        node = self._node
+        texts = texts_of(request)
+        peers = await node.status.peers()
+        overlay = None
         if len(peers) < MAX_MONITORED_MEMBERS:
             overlay = await node.status.overlay(OVERLAY_S, OVERLAY_WAIT_S)
             peers = overlay.peers
-        health, status = await node.health.report(), await node.status.report()
+        health = await node.health.report()
+        status = await node.status.report()
         copies = await node.copies.overview()
         self._note_count(len(health.troubles))
         node.history.note_storage(status, copies)

@@ -11,7 +11,7 @@ from meshpacs.web.page.texts import Texts
 
 def with_health(clinics: Sequence[Clinic], reports: ClinicsView | None) -> Iterator[Clinic]:
     """The clinics, of which one that answers stays green only if it reports that it is fine."""
-    levels = {each.node: each.level for each in reports.clinics} if reports else {}
+    levels = {clinic.node: clinic.level for clinic in reports.clinics} if reports else {}
     for clinic in clinics:
         level = levels.get(clinic.node)
         if clinic.state != "on" or level is Health.FINE:

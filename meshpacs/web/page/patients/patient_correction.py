@@ -88,7 +88,8 @@ class PatientCorrectionViews(Views):
         """Preview the correction, or apply it once the user has confirmed the preview."""
         form = await read_form(request)
         await check_may_correct(self._node, request)
-        study, patient = request.path_params["study"], ""
+        study = request.path_params["study"]
+        patient = ""
         if "choice" in form:
             typed = {"choice": form["choice"]}
             if (choice := (await self._choices(study)).get(form["choice"])) is None:
@@ -101,7 +102,8 @@ class PatientCorrectionViews(Views):
             if not caller_of(request).role.includes(UserRole.ADMINISTRATOR):
                 raise NeedsAdministrator
             person = await self._node.patients.person_of(study)
-            study, patient = "", str(person.numbers[0])
+            study = ""
+            patient = str(person.numbers[0])
         confirmed = "confirmed" in form
         view = await self._node.patient_corrections.correct(
             study, patient, values, confirmed=confirmed
@@ -140,27 +142,27 @@ class PatientCorrectionViews(Views):
         patients = self._node.patients
         has_other_parts = bool(self._node.context.seen_states.of(study))
         people = await patients.people_in(study, everywhere=has_other_parts)
-        named = {each for person in people for each in person.study.patients}
-        issuers = {each.patient.issuer for each in people}
+        named = {patient for person in people for patient in person.study.patients}
+        issuers = {person.patient.issuer for person in people}
         if not (patients.is_mixed(named) or len(people) > len(issuers)):
             return {}
-        records = {patient_of(each.study.record): each.study.record for each in people}
+        records = {patient_of(person.study.record): person.study.record for person in people}
         choices = {}
-        for each in sorted(named):
+        for patient in sorted(named):
             values = {
-                PATIENT_ID: each.number,
-                PATIENT_NAME: each.patient_name,
-                BIRTH_DATE: each.birth_date,
+                PATIENT_ID: patient.number,
+                PATIENT_NAME: patient.patient_name,
+                BIRTH_DATE: patient.birth_date,
             }
             for tag in (SEX, ISSUER_OF_PATIENT_ID):
                 differs = len({first_text(record, tag) for record in records.values()}) > 1
-                if differs and each in records:
-                    values[tag] = first_text(records[each], tag)
-            key = sha256(ascii(each).encode()).hexdigest()
+                if differs and patient in records:
+                    values[tag] = first_text(records[patient], tag)
+            key = sha256(ascii(patient).encode()).hexdigest()
             choices[key] = Choice(
-                names=readable_names(each.patient_name),
-                number=each.number,
-                born=each.birth_date,
+                names=readable_names(patient.patient_name),
+                number=patient.number,
+                born=patient.birth_date,
                 values=values,
             )
         return choices

@@ -39,10 +39,12 @@ async def own_patient_id(node: WholeNode, person: Person) -> PatientId | None:
 
     Another clinic's Patient ID is never used, as it may belong to somebody else here.
     """
-    own = [each for each in person.numbers if each.issuer == (node.patients.own_issuer or None)]
+    own = [
+        number for number in person.numbers if number.issuer == (node.patients.own_issuer or None)
+    ]
     if await node.context.executor.read(node.ownership.owns, study_uid_of(person.study)):
         own.insert(0, person.numbers[0])
-    return next((each for each in own if each.number), None)
+    return next((patient_id for patient_id in own if patient_id.number), None)
 
 
 class PatientViews(Views):
@@ -71,11 +73,12 @@ class PatientViews(Views):
     @post("/patients/{study}/unlink", UserRole.STAFF)
     async def unlink(self, request: Request) -> Response:
         """Undo one `decision`, or remove all links of a Patient ID."""
-        form, by = await read_form(request), caller_of(request).name
+        form = await read_form(request)
+        by = caller_of(request).name
         links = len(self._patients.links.all())
         if "decision" in form:
             stored = *self._patients.links.all(), *self._patients.links.rejected()
-            chosen = [each for each in stored if str(each.at_us) == form["decision"]]
+            chosen = [link for link in stored if str(link.at_us) == form["decision"]]
             view = await self._node.linked_patients.take_back(chosen, by)
         else:
             view = await self._node.linked_patients.unlink(_patient_id_in(form), by)
@@ -99,15 +102,17 @@ class PatientViews(Views):
         self, request: Request, found: tuple[PatientView, ...] = (), findings: Sequence[str] = ()
     ) -> Response:
         """Show the patient, and the other patients who may be the same person."""
-        node, study = self._node, request.path_params["study"]
-        asked, names = request.query_params, node.names()
+        node = self._node
+        study = request.path_params["study"]
+        asked = request.query_params
+        names = node.names()
         try:
             timeline = await find_timeline(self._patients, study, is_asked="priors" in asked)
         except MixedStudy as refusal:
             return await self._lead_to_correction(request, refusal)
         person = timeline.person
         if only := asked.getlist("only"):  # the studies that the link of a RIS selects
-            selected = (each for each in timeline.studies if study_uid_of(each[0]) in only)
+            selected = (row for row in timeline.studies if study_uid_of(row[0]) in only)
             timeline = replace(timeline, studies=tuple(selected))
         return self._writer.page(
             request,
@@ -123,22 +128,24 @@ class PatientViews(Views):
             decided=self._decided(person),
             found=[
                 (
-                    each,
-                    readable_names(each.patient_name),
-                    issuer_name(node, each.patient_id, None, names),
+                    patient,
+                    readable_names(patient.patient_name),
+                    issuer_name(node, patient.patient_id, None, names),
                 )
-                for each in found
-                if each.patient_id not in person.numbers
+                for patient in found
+                if patient.patient_id not in person.numbers
             ],
             issuers=[
-                (issuer, names.get(each, "")) for each, issuer in self._patients.issuers().items()
+                (issuer, names.get(member, ""))
+                for member, issuer in self._patients.issuers().items()
             ],
             address=_path(request),
             **await timeline_values(self._writer, request, timeline),
         )
 
     def _decided(self, person: Person) -> list[_Decided]:
-        node, decisions = self._node, self._patients.links
+        node = self._node
+        decisions = self._patients.links
 
         def shown(decision: PatientLink, other: Known, *, same: bool) -> _Decided:
             names = readable_names(other.patient_name) if isinstance(other, StudyPatient) else ()
@@ -147,12 +154,12 @@ class PatientViews(Views):
 
         rejections = {
             decision: other
-            for each in (person.patient, *person.linked)
-            for decision, _, other in decisions.rejections_of(each)
+            for patient in (person.patient, *person.linked)
+            for decision, _, other in decisions.rejections_of(patient)
         }
         return [
-            *(shown(*each, same=True) for each in decisions.links_of(person.patient)),
-            *(shown(*each, same=False) for each in rejections.items()),
+            *(shown(*link, same=True) for link in decisions.links_of(person.patient)),
+            *(shown(*rejection, same=False) for rejection in rejections.items()),
         ]
 
 

@@ -48,7 +48,7 @@ class PrivacyViews(Views):
     @get("/settings/privacy", UserRole.ADMINISTRATOR)
     async def lists(self, request: Request) -> Response:
         node = self._node
-        restricted = sorted(await node.restrictions.all(), key=lambda each: -each.at_us)
+        restricted = sorted(await node.restrictions.all(), key=lambda view: -view.at_us)
         erasures = await node.erasure_list.erasures()
         return settings_page(
             self._writer,
@@ -59,9 +59,11 @@ class PrivacyViews(Views):
             holds=await node.holds.holds(),
             # Restrictions that apply have a list of their own, or are another clinic's matter.
             erasures=[
-                each
-                for each in sorted(erasures, key=lambda e: e.returned is None or e.returned.kept)
-                if not each.kept_by or each.state == "waiting"
+                erasure
+                for erasure in sorted(
+                    erasures, key=lambda row: row.returned is None or row.returned.kept
+                )
+                if not erasure.kept_by or erasure.state == "waiting"
             ],
             shown=SHOWN,
             founder=node.context.is_founder,
@@ -75,15 +77,16 @@ class PrivacyViews(Views):
 
         The address identifies the patient by a study, because it must not contain patient data.
         """
-        node, uid = self._node, _study_in(request)
+        node = self._node
+        uid = _study_in(request)
         person = await node.patients.person_of(uid)
         own = await own_patient_id(node, person)
         restrictions = [
             view
             for view in await node.restrictions.all()
-            for each in filter(None, [own])
-            if str(each) in view.linked
-            or (view.number == each.number and view.issuer in ("", each.issuer))
+            for own_id in filter(None, [own])
+            if str(own_id) in view.linked
+            or (view.number == own_id.number and view.issuer in ("", own_id.issuer))
         ]
         found = (await node.patients.studies(person)).matches
         uids = [first_text(match.record, tag_of("StudyInstanceUID")) for match in found]
@@ -93,7 +96,7 @@ class PrivacyViews(Views):
             "privacy_patient.html",
             uid=uid,
             study=studies.get(uid),
-            studies=sorted(studies.items(), key=lambda each: each[1]["StudyDate"], reverse=True),
+            studies=sorted(studies.items(), key=lambda item: item[1]["StudyDate"], reverse=True),
             patient_id=str(own) if own else "",
             restrictions=restrictions,
             opt_outs=await node.collections.status.opt_outs(person.numbers),
@@ -102,7 +105,8 @@ class PrivacyViews(Views):
     @post("/privacy/restrict", UserRole.ADMINISTRATOR)
     async def restrict(self, request: Request) -> Response:
         """Restrict a patient or lift the restriction, and show how the other clinics responded."""
-        form, restrictions = await read_form(request), self._node.restrictions
+        form = await read_form(request)
+        restrictions = self._node.restrictions
         change = restrictions.lift if "off" in form else restrictions.restrict
         view = await change(form.get("patient", "").strip())
         study = form.get("study", "")
@@ -115,8 +119,10 @@ class PrivacyViews(Views):
 
         The user then returns to the patient of the form's `study`, or to the schedule of its `day`.
         """
-        form, consents = await read_form(request), self._node.consents
-        study, day = quote(form.get("study", ""), safe=""), day_in(form.get("day", ""))
+        form = await read_form(request)
+        consents = self._node.consents
+        study = quote(form.get("study", ""), safe="")
+        day = day_in(form.get("day", ""))
         back = f"/patients/{study}" if study else f"/scheduled?day={day}"
         if "withdraw" in form:
             view = await consents.withdraw(form.get("patient", ""))
@@ -128,7 +134,8 @@ class PrivacyViews(Views):
 
     @get("/privacy/study/{study}", UserRole.ADMINISTRATOR)
     async def study(self, request: Request, error: MeshError | None = None) -> Response:
-        node, uid = self._node, _study_in(request)
+        node = self._node
+        uid = _study_in(request)
         state = await node.study_states.of(uid)
         erasures = await node.erasure_list.erasures(uid)
         return self._writer.page(
@@ -139,8 +146,8 @@ class PrivacyViews(Views):
             study=(await self._described(uid)).get(uid),
             state=state,
             series=await series_labels(node, uid),
-            holds=[each for each in await node.holds.holds() if each.study_uid == uid],
-            erasures=[each for each in erasures if not each.kept_by],
+            holds=[hold for hold in await node.holds.holds() if hold.study_uid == uid],
+            erasures=[erasure for erasure in erasures if not erasure.kept_by],
             founder=node.context.is_founder,
             hold_reasons=list(HoldReason),
             erase_reasons=list(EraseReason),
@@ -148,7 +155,8 @@ class PrivacyViews(Views):
 
     @post("/privacy/study/{study}/hold", UserRole.ADMINISTRATOR)
     async def hold(self, request: Request) -> Response:
-        form, uid = await read_form(request), _study_in(request)
+        form = await read_form(request)
+        uid = _study_in(request)
         try:
             if "off" in form:
                 await self._node.holds.end_hold(uid)
@@ -161,8 +169,10 @@ class PrivacyViews(Views):
     @post("/privacy/study/{study}/erase", UserRole.ADMINISTRATOR)
     async def erase(self, request: Request) -> Response:
         """Show the plan. Erase only if the plan that a user has confirmed is still the same."""
-        form, uid = await read_form(request), _study_in(request)
-        series, erasures = form.get("series", "").split(), self._node.erasures
+        form = await read_form(request)
+        uid = _study_in(request)
+        series = form.get("series", "").split()
+        erasures = self._node.erasures
         study = (await self._described(uid)).get(uid)
         try:
             reason = choice(EraseReason, form.get("reason", ""))
@@ -186,8 +196,11 @@ class PrivacyViews(Views):
     @post("/privacy/study/{study}/move", UserRole.STAFF)
     async def move(self, request: Request) -> Response:
         """Show what a move of a series would do, carry it out, or undo it."""
-        form, uid, moves = await read_form(request), _study_in(request), self._node.moves
-        series, typed = form.get("series", ""), form.get("to_study", "").strip()
+        form = await read_form(request)
+        uid = _study_in(request)
+        moves = self._node.moves
+        series = form.get("series", "")
+        typed = form.get("to_study", "").strip()
         part = StudyPart((series,))
         await check_may_correct(self._node, request)
         try:
@@ -218,7 +231,7 @@ class PrivacyViews(Views):
             query = Query(Level.STUDY, ((tag, (text,)),), tuple(sorted({tag, STUDY_INSTANCE_UID})))
             found = (await self._node.finder.find_quickly(query, local_only=True)).matches
             uids |= {
-                study_uid_of(each) for each in found if stripped_text(each.record, tag) == text
+                study_uid_of(match) for match in found if stripped_text(match.record, tag) == text
             }
         if len(uids) != 1:
             raise LocalFault(
@@ -230,7 +243,8 @@ class PrivacyViews(Views):
     @post("/privacy/erasures", UserRole.ADMINISTRATOR)
     async def decide(self, request: Request) -> Response:
         """Stop or approve an erasure, or keep a study that was sent again."""
-        form, erasures = await read_form(request), self._node.erasures
+        form = await read_form(request)
+        erasures = self._node.erasures
         if "keep" in form:
             await erasures.keep(form.get("id", ""))
         else:

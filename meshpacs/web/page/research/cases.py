@@ -19,7 +19,10 @@ class CaseViews(Views):
 
     @get("/cases")
     async def find(self, request: Request) -> Response:
-        cases, found, error, like = self._node.cases, None, None, b""
+        cases = self._node.cases
+        found = None
+        error = None
+        like = b""
         asked = {name: request.query_params.get(name, "") for name in ASKED}
         try:
             if study := asked["study"]:
@@ -40,13 +43,16 @@ class CaseViews(Views):
 
     @get("/cases/{name}/{study}")
     async def show(self, request: Request) -> Response:
-        name, study = request.path_params["name"], check_uid(request.path_params["study"])
-        case, is_quiz = await self._node.cases.case(name, study), "quiz" in request.query_params
+        name = request.path_params["name"]
+        study = check_uid(request.path_params["study"])
+        case = await self._node.cases.case(name, study)
+        is_quiz = "quiz" in request.query_params
         return self._writer.page(request, "case.html", case=case, is_quiz=is_quiz)
 
     @post("/cases/{name}/{study}/withdraw", UserRole.STAFF)
     async def withdraw(self, request: Request) -> Response:
-        name, study = request.path_params["name"], check_uid(request.path_params["study"])
+        name = request.path_params["name"]
+        study = check_uid(request.path_params["study"])
         await self._node.publishing.withdraw(name, study)
         return redirect(request, "/cases")
 

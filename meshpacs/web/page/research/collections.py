@@ -47,24 +47,27 @@ class CollectionViews(Views):
     @get("/collections")
     async def overview(self, request: Request) -> Response:
         report = partial(self._node.collections.status.collection, matches=False)
-        views = [await report(each) for each in self._node.datasets.all()]
+        views = [await report(dataset) for dataset in self._node.datasets.all()]
         return self._writer.page(request, "collections.html", views=views)
 
     @get("/collections/{name}")
     async def gallery(self, request: Request) -> Response:
-        studies, error = open_collection(self._node, request), None
+        studies = open_collection(self._node, request)
+        error = None
         asked = {name: request.query_params.get(name, "") for name in ("text", "label", "keys")}
         typed = request.query_params.get("page", "")
         page = max(1, int(typed[:9])) if typed.isdecimal() else 1
-        labels, keys = await self._node.datasets.labels(studies.collection), list[str]()
+        labels = await self._node.datasets.labels(studies.collection)
+        keys = list[str]()
         try:
-            pairs = [parse_label(each) for each in asked["keys"].split(",") if each.strip()]
+            pairs = [parse_label(part) for part in asked["keys"].split(",") if part.strip()]
             keys = ["=".join(pair) for pair in pairs[:KEYS]]
             found = await gallery(studies, labels, asked["text"], asked["label"], page)
         except LocalFault as fault:
-            error, found = fault, GalleryView((), 0, {})
+            error = fault
+            found = GalleryView((), 0, {})
         # The shortcuts go into each address, so that a key keeps its label when others are added.
-        keys = keys or sorted([each for each in found.labels if "," not in each][:KEYS])
+        keys = keys or sorted([label for label in found.labels if "," not in label][:KEYS])
         asked["keys"] = asked["keys"] or ", ".join(keys)
         filters = {*list(found.labels)[:FILTERED_LABELS], asked["label"]} - {"", UNLABELLED}
         return self._writer.page(
@@ -79,7 +82,8 @@ class CollectionViews(Views):
     @post("/collections/{name}/labels", UserRole.STAFF)
     async def label(self, request: Request) -> Response:
         """Add a label to the selected series. If all of them already have it, remove it instead."""
-        studies, datasets = open_collection(self._node, request), self._node.datasets
+        studies = open_collection(self._node, request)
+        datasets = self._node.datasets
         form = await read_form(request)
         key, value = parse_label(form.get("set", ""))
         if not (chosen := filled(form, "series")):
@@ -103,7 +107,8 @@ class CollectionViews(Views):
     @get("/collections/{name}/images/{study}/contents")
     async def contents(self, request: Request) -> ASGIApp:
         images = CollectionImages(self._writer, open_collection(self._node, request))
-        study, texts = check_uid(request.path_params["study"]), texts_of(request)
+        study = check_uid(request.path_params["study"])
+        texts = texts_of(request)
 
         async def work(send: SendEvents) -> None:
             if not (result := await images.find(study, {})).matches:

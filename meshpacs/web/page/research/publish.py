@@ -24,11 +24,14 @@ class PublishViews(Views):
     @get("/publish", UserRole.STAFF)
     async def form(self, request: Request) -> Response:
         """The form, filled with the study's draft or case if there is one."""
-        asked, publishing = request.query_params, self._node.publishing
+        asked = request.query_params
+        publishing = self._node.publishing
         study = check_uid(asked.get("study", ""))
         communities = self._node.cases.chosen(asked.get("community", ""))
         drafts = [
-            draft for each in communities if (draft := await publishing.draft_of(each, study))
+            draft
+            for community in communities
+            if (draft := await publishing.draft_of(community, study))
         ]
         draft = drafts[0] if drafts else Draft(communities[0].id, study)
         shown = asked.get("image", ""), frame_in(asked.get("frame", ""))
@@ -42,18 +45,22 @@ class PublishViews(Views):
         error: MeshError | None = None,
     ) -> Response:
         _, choices, _ = await self._node.publishing.outline(draft.study_uid)
-        key, series = shown or (draft.image, draft.frame), []
-        for each in choices:
+        key = shown or (draft.image, draft.frame)
+        series = []
+        for choice in choices:
             places = {
-                n for n, e in enumerate(each.images) if e in (key, (draft.image, draft.frame))
+                n
+                for n, image in enumerate(choice.images)
+                if image in (key, (draft.image, draft.frame))
             }
-            places.update(spread(len(each.images), PICTURES))
-            series.append((each, [(n + 1, *each.images[n]) for n in sorted(places)]))
+            places.update(spread(len(choice.images), PICTURES))
+            series.append((choice, [(n + 1, *choice.images[n]) for n in sorted(places)]))
         fields = {name: getattr(draft, name) for name in ("community", "diagnosis", "discussion")}
+        communities = self._node.cases.communities()
         return self._writer.page(
             request, "publish.html", error=error, draft=draft,
             fields=fields, key=key, series=series,
-            communities={each.id: each.definition.name for each in self._node.cases.communities()},
+            communities={community.id: community.definition.name for community in communities},
             most=(MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS),
         )  # fmt: skip
 
@@ -83,13 +90,14 @@ class PublishViews(Views):
         return self._writer.page(
             request, "publish_review.html", error=error, name=name,
             draft=draft, view=view, community=community.definition.name,
-            members=[self._node.names().get(each, "") for each in community.definition.sources],
+            members=[self._node.names().get(source, "") for source in community.definition.sources],
             edit="/publish?" + urlencode({"study": draft.study_uid, "community": community.id}),
         )  # fmt: skip
 
     @post("/publish/{name}", UserRole.STAFF)
     async def publish(self, request: Request) -> Response:
-        name, publishing = request.path_params["name"], self._node.publishing
+        name = request.path_params["name"]
+        publishing = self._node.publishing
         draft, _ = await publishing.review(name)
         if "discard" in await read_form(request):
             await self._node.reviews.discard(name)

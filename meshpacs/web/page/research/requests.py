@@ -19,7 +19,11 @@ class RequestViews(Views):
     @get("/requests", UserRole.ADMINISTRATOR)
     async def list(self, request: Request) -> Response:
         collections = self._node.collections
-        views = [await collections.status.collection(e) for e in collections.all() if e.is_source]
+        views = [
+            await collections.status.collection(collection)
+            for collection in collections.all()
+            if collection.is_source
+        ]
         return self._writer.page(request, "requests.html", requests=views)
 
     def _collection(self, request: Request) -> Collection:
@@ -49,9 +53,11 @@ class RequestViews(Views):
 
     @post("/requests/{name}", UserRole.ADMINISTRATOR)
     async def decide(self, request: Request) -> Response:
-        form, collection = await read_form(request), self._collection(request)
+        form = await read_form(request)
+        collection = self._collection(request)
         try:
-            action, reason = form.get("action", ""), form.get("reason", "")
+            action = form.get("action", "")
+            reason = form.get("reason", "")
             await self._node.collections.act(collection, action, reason)
         except MeshError as error:
             return await self.show(request, error)
@@ -66,7 +72,8 @@ class RequestViews(Views):
     async def opt_out(self, request: Request) -> Response:
         """Begin or end a patient's opt-out, and return to the view with the form."""
         form = await read_form(request)
-        patient, study = parse_patient_id(form.get("patient", "")), form.get("study", "")
+        patient = parse_patient_id(form.get("patient", ""))
+        study = form.get("study", "")
         await self._node.collections.opt_out(patient, is_on="off" not in form)
         back = f"/privacy/patient/{quote(study, safe='')}" if study else "/settings/privacy"
         return redirect(request, back)

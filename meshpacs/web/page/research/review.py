@@ -41,7 +41,7 @@ class ReviewViews(Views):
     @get("/reviews/{name}", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
         """Show more of a review's words and series than fit into the view that embeds it."""
-        first = {each: _number(request.query_params.get(each, "0")) for each in ("word", "series")}
+        first = {name: _number(request.query_params.get(name, "0")) for name in ("word", "series")}
         return self._page(request, "review_more.html", view=await self._view(request), first=first)
 
     @get("/reviews/{name}/progress", UserRole.STAFF)
@@ -60,12 +60,14 @@ class ReviewViews(Views):
         return self._page(request, "review_series.html", series=series)
 
     def _page(self, request: Request, template: str, **values: object) -> Response:
-        name, back = request.path_params["name"], _own_path(request.query_params.get("back", ""))
+        name = request.path_params["name"]
+        back = _own_path(request.query_params.get("back", ""))
         return self._writer.page(request, template, status=200, name=name, back=back, **values)
 
     @get("/reviews/{name}/series/{series}/{number}", UserRole.STAFF)
     async def picture(self, request: Request) -> Response:
-        series, number = request.path_params["series"], _number(request.path_params["number"])
+        series = request.path_params["series"]
+        number = _number(request.path_params["number"])
         file = await self._node.reviews.picture(await self._name(request), series, number)
         return Response(file, 200, HEADERS, "image/jpeg")
 

@@ -72,17 +72,18 @@ class AuditViews(Views):
 
     @get("/settings/audit", UserRole.ADMINISTRATOR)
     async def show(self, request: Request) -> Response:
-        kept, query = _filter_of(request), request.query_params
+        kept = _filter_of(request)
+        query = request.query_params
         file, _, line = query.get("before", "").rpartition("_")
         before = (file, int(line)) if line.isdecimal() and len(line) < 12 else None
         entries = await self._node.audit.newest(kept.wanted, before)
         page = await trio.to_thread.run_sync(lambda: list(islice(entries, ROWS + 1)))
         shown = [view for _, view in page[:ROWS]]
-        studies = {each.study_uid for each in shown if each.study_uid}
+        studies = {access.study_uid for access in shown if access.study_uid}
         names = self._node.names()
         issuers = {
             issuer: issuer_name(self._node, PatientId("", issuer), None, names)
-            for issuer in {each.issuer for each in shown}
+            for issuer in {access.issuer for access in shown}
         }
         return settings_page(
             self._writer,
@@ -104,7 +105,8 @@ class AuditViews(Views):
     @get("/patients/{study}/accesses", UserRole.ADMINISTRATOR)
     async def of_patient(self, request: Request) -> Response:
         """Show who, at any clinic, has read the studies of one person that this clinic owns."""
-        node, texts = self._node, texts_of(request)
+        node = self._node
+        texts = texts_of(request)
         person = await node.patients.person_of(request.path_params["study"])
         studies = {}
         for match in (person.study, *(await node.patients.studies(person)).matches):
@@ -120,13 +122,15 @@ class AuditViews(Views):
             return texts.day_time(f"{at:%Y%m%d}", f"{at:%H%M}")
 
         entries: dict[object, AccessView] = {}
-        for at, each in enumerate(found.accesses):
-            if each.detail == NAMED:  # every holder records a grant, and each spelling makes one
-                day = datetime.fromtimestamp(each.at_us / SECOND, UTC).astimezone().date()
-                user = "" if each.clinic else each.user
-                entries.setdefault((each.study_uid, each.clinic or each.record_of, user, day), each)
-            elif EVENTS.get(each.event) != "asked":
-                entries[at] = each
+        for at, access in enumerate(found.accesses):
+            if access.detail == NAMED:  # every holder records a grant, and each spelling makes one
+                day = datetime.fromtimestamp(access.at_us / SECOND, UTC).astimezone().date()
+                user = "" if access.clinic else access.user
+                entries.setdefault(
+                    (access.study_uid, access.clinic or access.record_of, user, day), access
+                )
+            elif EVENTS.get(access.event) != "asked":
+                entries[at] = access
         partial = (c for c in found.clinics if c.truncated or c.state is not AccessState.ANSWERED)
         return self._writer.page(
             request,

@@ -29,8 +29,8 @@ class MigrationViews(Views):
             "user": view.user,
             "hours": "\n".join(view.hours),
             "speed": "\n".join(view.speed),
-            "follow": "on" * view.follow,
-            "release_new": "on" * view.release_new,
+            "follow": "on" if view.follow else "",
+            "release_new": "on" if view.release_new else "",
         }
         template = "settings_migration.html"
         return settings_page(self._writer, request, template, error, view=view, fields=fields)
@@ -44,7 +44,8 @@ class MigrationViews(Views):
     @post("/settings/migration", UserRole.ADMINISTRATOR)
     async def change(self, request: Request) -> Response:
         """Start, verify or stop the migration, or release its studies."""
-        form, migration = await read_form(request), self._node.migration
+        form = await read_form(request)
+        migration = self._node.migration
         action = form.get("action")
         try:
             if action in ("start", "verify"):
@@ -64,7 +65,8 @@ class MigrationViews(Views):
 
     async def _start(self, form: Mapping[str, str], *, verify: bool) -> None:
         migration = self._node.migration
-        user, secret = form.get("user", "").strip(), form.get("secret", "")
+        user = form.get("user", "").strip()
+        secret = form.get("secret", "")
         secret = secret if user else plain_key(secret)  # a token
         # The page never shows the password, so an empty field keeps it for the same source.
         keeps = not secret and user == migration.settings.user

@@ -34,7 +34,8 @@ class ModalityViews(Views):
     @get("/machines", UserRole.ADMINISTRATOR)
     async def show(self, request: Request) -> Response:
         """List all AEs, and the settings that they need to reach this node."""
-        shared, rules = self._node.delivery.shared(), await self._node.forwarding.views()
+        shared = self._node.delivery.shared()
+        rules = await self._node.forwarding.views()
         return await self._page(
             request, "modalities.html", shared=shared, rules=rules, unsent=UNSENT
         )
@@ -61,9 +62,9 @@ class ModalityViews(Views):
         aes = await trio.to_thread.run_sync(read_ae_registry, context.home.ae_registry_file)
         running = await trio.to_thread.run_sync(context.home.running) or {}
         addresses = [
-            (*parse_address(each), server == "dicom_tls")
+            (*parse_address(address), server == "dicom_tls")
             for server in ("dicom", "dicom_tls")
-            for each in advertised(running.get(server, ()), ()) or running.get(server, ())
+            for address in advertised(running.get(server, ()), ()) or running.get(server, ())
         ]
         return self._writer.page(
             request,
@@ -73,7 +74,9 @@ class ModalityViews(Views):
             titles=context.config.config.ae_titles,
             addresses=addresses,
             is_local=all(is_loopback(host) for host, _, _ in addresses),
-            callers=[(each, _is_approved(each, aes)) for each in self._node.dicom_callers.all()],
+            callers=[
+                (caller, _is_approved(caller, aes)) for caller in self._node.dicom_callers.all()
+            ],
             **({"step": 0} | values),
         )
 
@@ -81,7 +84,8 @@ class ModalityViews(Views):
     async def approve(self, request: Request) -> Response:
         """Add a caller that was refused to the AE registry, for its address only."""
         form = await read_form(request)
-        title, host = form.get("title", ""), form.get("host", "")
+        title = form.get("title", "")
+        host = form.get("host", "")
         if not (services := tuple(form.get("services", "").split())):
             raise LocalFault("No service is chosen.", "Choose the services that the AE may use.")
         file = self._node.context.home.ae_registry_file
@@ -101,7 +105,8 @@ class ModalityViews(Views):
         )
         if not services:
             raise LocalFault("No service is chosen.", "Choose the services that the AE may use.")
-        host, port = form.get("host", "").strip(), form.get("port", "").strip()
+        host = form.get("host", "").strip()
+        port = form.get("port", "").strip()
         bracketed = f"[{host}]" if ":" in host and port and not host.startswith("[") else host
         work = partial(
             add_ae,
@@ -120,7 +125,8 @@ class ModalityViews(Views):
     async def remove(self, request: Request) -> Response:
         form = await read_form(request)
         file = self._node.context.home.ae_registry_file
-        title, host = form.get("title", ""), form.get("host", "")
+        title = form.get("title", "")
+        host = form.get("host", "")
         await trio.to_thread.run_sync(remove_ae, file, title, host)
         return redirect(request, "/machines")
 
@@ -128,7 +134,8 @@ class ModalityViews(Views):
     async def check(self, request: Request) -> Response:
         """Test the connection to an AE, and say how quickly it answers."""
         form = await read_form(request)
-        title, host = form.get("title", ""), form.get("host", "")
+        title = form.get("title", "")
+        host = form.get("host", "")
         if not host:
             await self._node.delivery.check(title)
             return JSONResponse({"words": texts_of(request)("modalities.answers")}, headers=HEADERS)
@@ -140,7 +147,9 @@ class ModalityViews(Views):
         """A listed AE, as this node connects to it."""
         home = self._node.context.home
         entries: tuple[RemoteAe, ...] = read_ae_registry(home.ae_registry_file)
-        entry = next((e for e in entries if (e.title, e.host) == (title, host) and e.port), None)
+        entry = next(
+            (ae for ae in entries if (ae.title, ae.host) == (title, host) and ae.port), None
+        )
         if entry is None:
             raise LocalFault(
                 "No AE {title!r} with a port is listed.", "Add it with the port, then test it."
@@ -152,11 +161,11 @@ class ModalityViews(Views):
 async def count_unapproved(node: WholeNode) -> int:
     """Count the unlisted AEs that have called within a day. One that gives up drops out."""
     since_us = node.context.clock.wall() - DAY_US
-    recent = (each for each in node.dicom_callers.all() if each.at_us > since_us)
-    if not (unlisted := [each for each in recent if each.rejected == "unlisted"]):
+    recent = (caller for caller in node.dicom_callers.all() if caller.at_us > since_us)
+    if not (unlisted := [caller for caller in recent if caller.rejected == "unlisted"]):
         return 0
     aes = await trio.to_thread.run_sync(read_ae_registry, node.context.home.ae_registry_file)
-    return sum(not _is_approved(each, aes) for each in unlisted)
+    return sum(not _is_approved(caller, aes) for caller in unlisted)
 
 
 def _is_approved(caller: RecentCaller, aes: tuple[RemoteAe, ...]) -> bool:

@@ -51,7 +51,8 @@ class SettingViews(Views):
     async def add_user(self, request: Request) -> Response:
         """Add a user with a first password."""
         form = await read_form(request)
-        name, role = form.get("name", "").strip(), choice(UserRole, form.get("role", ""))
+        name = form.get("name", "").strip()
+        role = choice(UserRole, form.get("role", ""))
         await trio.to_thread.run_sync(add_user, self._users, name, role, form.get("password", ""))
         return redirect(request, "/settings")
 
@@ -59,7 +60,8 @@ class SettingViews(Views):
     async def change_user(self, request: Request) -> Response:
         """Give a user another role or second factor, or a new password if one is typed."""
         form = await read_form(request)
-        name, role = form.get("name", ""), choice(UserRole, form.get("role", ""))
+        name = form.get("name", "")
+        role = choice(UserRole, form.get("role", ""))
         if name == caller_of(request).name and role is not UserRole.ADMINISTRATOR:
             raise LocalFault(
                 "You would lose the right to manage users.", "Let another administrator do it."

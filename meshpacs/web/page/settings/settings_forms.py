@@ -64,7 +64,7 @@ from meshpacs.web.users import UserRole
 Fields = Mapping[str, str]
 """The texts in a form, by name. A box that is not ticked is missing."""
 
-RANGES = {each.key: each.range for each in SETTINGS.values() if each.range}
+RANGES = {setting.key: setting.range for setting in SETTINGS.values() if setting.range}
 """The lowest and highest value of each number field, by its key."""
 
 
@@ -139,9 +139,10 @@ class NetworkForm(Form):
     def fields(self, config: Config) -> Fields:
         fields = {**super().fields(config), "title": write_list(config.ae_titles[:1])}
         context = self.node.context
-        running, waiting = context.home.running() or {}, context.config.view.waits_for_restart
+        running = context.home.running() or {}
+        waiting = context.config.view.waits_for_restart
         for server, addresses in _listening(config).items():
-            hosts = [parse_address(each, any_port=True)[0] for each in addresses]
+            hosts = [parse_address(address, any_port=True)[0] for address in addresses]
             scope = "off" if not hosts else "local" if all(map(is_loopback, hosts)) else "open"
             # The node may have got another port than the default, or any.
             bound = running.get(server) or ()
@@ -156,8 +157,9 @@ class NetworkForm(Form):
         titles = read_list(fields.get("title", "")) or ("",)
         values["dicom.ae_titles"] = tuple(dict.fromkeys((*titles, *config.ae_titles[1:])))
         for server, addresses in _listening(config).items():
-            scope, port = fields.get(server, ""), fields.get(f"{server}_port", "").strip()
-            hosts = [parse_address(each, any_port=True)[0] for each in addresses]
+            scope = fields.get(server, "")
+            port = fields.get(f"{server}_port", "").strip()
+            hosts = [parse_address(address, any_port=True)[0] for address in addresses]
             if scope == "local":
                 hosts = list(filter(is_loopback, hosts)) or [THIS_HOST]
             elif scope == "open":
@@ -173,7 +175,8 @@ class NetworkForm(Form):
         return values
 
     def facts(self) -> Mapping[str, object]:
-        context, certificate = self.node.context, None
+        context = self.node.context
+        certificate = None
         with suppress(LocalFault):  # `health` reports it
             if credentials := read_credentials(context.home):
                 authority = credentials.for_browsers
@@ -224,7 +227,7 @@ class ReadersForm(Form):
 
     def fields(self, config: Config) -> Fields:
         ticked = {
-            f"{key}:{each}": "on" for key in self.lists for each in self._entries(config, key)
+            f"{key}:{entry}": "on" for key in self.lists for entry in self._entries(config, key)
         }
         ticked["consent"] = config.readers_consent
         return ticked | {"browse": "all" if "*" in config.readers_browse else "chosen"}
@@ -241,7 +244,8 @@ class ReadersForm(Form):
         return values
 
     def facts(self) -> Mapping[str, object]:
-        context, names = self.node.context, self.node.names()
+        context = self.node.context
+        names = self.node.names()
         clinics = {
             n.hex(): names[n] for n in sorted(context.other_archives(), key=names.__getitem__)
         }
@@ -284,7 +288,8 @@ class ReplicationForm(Form):
         return {**super().values(fields, config), "copies.members": members}
 
     def facts(self) -> Mapping[str, object]:
-        context, names = self.node.context, self.node.names()
+        context = self.node.context
+        names = self.node.names()
         members = sorted((names[node], node.hex()) for node in context.other_archives())
         return {"members": members, "space": context.config.config.copies_space_gib * GIB}
 
@@ -315,7 +320,8 @@ class BackupForm(Form):
         return {**values, "backup.days": days, "backup.encrypt": encrypt}
 
     def facts(self) -> Mapping[str, object]:
-        context, schedule = self.node.context, self.node.backup_schedule
+        context = self.node.context
+        schedule = self.node.backup_schedule
         folder = context.config.config.backup_folder
         return {
             "weekdays": WEEKDAYS,
@@ -348,8 +354,10 @@ class MailForm(Form):
         }
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
-        server, user = fields.get("server", "").strip(), fields.get("user", "").strip()
-        old, password = mail_server(config.notify_smtp), fields.get("password", "")
+        server = fields.get("server", "").strip()
+        user = fields.get("user", "").strip()
+        old = mail_server(config.notify_smtp)
+        password = fields.get("password", "")
         # Another server must not get the stored password.
         if not password and (old.hostname, unquote(old.username or "")) == (server.lower(), user):
             password = unquote(old.password or "")
@@ -391,7 +399,8 @@ class SettingsForms(Views):
             GdtForm,
             MailForm,
         ):
-            form, path = kind(self._node), f"/settings/{kind.name}"
+            form = kind(self._node)
+            path = f"/settings/{kind.name}"
             yield View(path, partial(self.show, form), "GET", UserRole.ADMINISTRATOR)
             yield View(path, partial(self.save, form), "POST", UserRole.ADMINISTRATOR)
 
@@ -419,13 +428,15 @@ class SettingsForms(Views):
 
     async def save(self, form: Form, request: Request) -> Response:
         """Write the settings whose fields have changed. After an error, show the typed values."""
-        fields, done = await read_form(request), ""
+        fields = await read_form(request)
+        done = ""
         try:
             config = await trio.to_thread.run_sync(self._written)
             before = form.values(form.fields(config), config)
             changes = {k: v for k, v in form.values(fields, config).items() if v != before[k]}
             _check_stays_reachable(request, changes)
-            home, host = self._node.context.home, fields.get("certificate_host", "").strip()
+            home = self._node.context.home
+            host = fields.get("certificate_host", "").strip()
             await self._node.change_settings(changes, partial(prepare_listeners, home, host=host))
             done = "saved"
             if changes.get("backup.folder"):  # shows at once whether the folder can be used
@@ -464,10 +475,12 @@ class SettingsForms(Views):
 
         After that the page never shows it again.
         """
-        fields, home = await read_form(request), self._node.context.home
+        fields = await read_form(request)
+        home = self._node.context.home
         if not await trio.to_thread.run_sync(lacks_paper, home):
             return redirect(request, "/settings/backup")
-        key, error = "", None
+        key = ""
+        error = None
         if "show" in fields:
             key = await trio.to_thread.run_sync(S3Setup(home).key)
             self._node.audit.note(Event.CHANGED, detail="backup key shown")
@@ -490,7 +503,8 @@ class SettingsForms(Views):
         context = self._node.context
         back = (await read_form(request)).get("form", "")
         path = f"/settings/{back}?done=restarted" if back.isalpha() else "/settings?done=restarted"
-        target, config = address(request, path), context.config.config
+        target = address(request, path)
+        config = context.config.config
         if "web.listen" in context.config.view.waits_for_restart and config.web_listen:
             port = parse_address(config.web_listen, any_port=True)[1]
             if not config.web_public_url and port not in (0, request.url.port):

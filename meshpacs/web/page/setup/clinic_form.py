@@ -58,7 +58,8 @@ class ClinicForm(Frozen):
         if "http_listen" not in self.prepared:
             values["http_listen"] = write_address(THIS_HOST, self.port("http"))
         for server in OPENABLE:
-            field, is_ticked = f"{server}_listen", f"open_{server}" in answers
+            field = f"{server}_listen"
+            is_ticked = f"open_{server}" in answers
             if field in self.prepared and is_ticked == self._is_open(server):
                 values[field] = self.prepared[field]
             else:

@@ -114,7 +114,8 @@ class Setup:
         """Exchange the key for a cookie, or show the next step."""
         key = request.query_params.get("key", "").encode()
         if self.key and self.remaining_s > 0 and hmac.compare_digest(key, self.key.encode()):
-            self.key, self._until_s = "", self._clock() + KEY_S
+            self.key = ""
+            self._until_s = self._clock() + KEY_S
             response = redirect(request, "/setup")
             response.set_cookie(self._cookie, self._secret, httponly=True, samesite="lax")
             return response
@@ -143,7 +144,8 @@ class Setup:
     async def _show(
         self, request: Request, form: Form | None = None, error: MeshError | None = None
     ) -> Response:
-        home, step = self._home, next_step(self._home)
+        home = self._home
+        step = next_step(self._home)
         if self.restore.has_begun or (step is Step.CLINIC and request.url.path == RESTORE_PATH):
             return self.restore.page(request)
         values: dict[str, object] = {"fields": form or {}, "error": error, "step": step}
@@ -214,7 +216,9 @@ class Setup:
 
     async def _create_node(self, form: Form) -> None:
         """Found or join a mesh, as `init` or `join` does."""
-        home, name, clinic = self._home, form.get("name", "").strip(), self._clinic
+        home = self._home
+        name = form.get("name", "").strip()
+        clinic = self._clinic
         config = init_join.new_config(
             home, name, clinic.copies(form), None, **clinic.settings(form)
         )
@@ -245,7 +249,8 @@ class Setup:
 
     async def _add_user(self, request: Request, form: Form) -> Response:
         """Add the first administrator, who is signed in once the node has started."""
-        home, password = self._home, form.get("password", "")
+        home = self._home
+        password = form.get("password", "")
         if password != form.get("repeated"):
             raise LocalFault("The two passwords differ.", "Type them again.")
         taken, changes = self._taken_ports()

@@ -37,7 +37,8 @@ class SetupRestore:
 
     def start(self, form: Mapping[str, str]) -> None:
         if self.progress is None and not self._home.has_node:
-            self._form, self.progress = form, (0, 0)
+            self._form = form
+            self.progress = (0, 0)
             self.worker.wake()
 
     async def _restore(self) -> None:

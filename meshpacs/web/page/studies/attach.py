@@ -28,11 +28,14 @@ class AttachViews(Views):
 
         With `to=scheduled`, `study` is the key of a scheduled examination.
         """
-        name, to, entry = request.path_params["study"], request.query_params.get("to"), None
+        name = request.path_params["study"]
+        to = request.query_params.get("to")
+        entry = None
         study: Json
         if to == "scheduled":
             step = await find_scheduled(self._node, name)
-            study, entry = dicom_json(as_study(step, self._node).record), entry_of(step)
+            study = dicom_json(as_study(step, self._node).record)
+            entry = entry_of(step)
         else:
             study = await self._node.attachments.check(name)
         return self._writer.page(
@@ -53,7 +56,9 @@ class AttachViews(Views):
 
         The title comes in a header, because proxies do not log headers.
         """
-        node, name, to = self._node, request.path_params["study"], request.query_params.get("to")
+        node = self._node
+        name = request.path_params["study"]
+        to = request.query_params.get("to")
         async with uploaded_file(node, request, MAX_ATTACHMENT_BYTES, too_large) as file:
             attached = await node.attachments.attach(
                 as_study(await find_scheduled(node, name), node) if to == "scheduled" else name,

@@ -57,8 +57,10 @@ class ExportViews(Views):
             study=study,
             names=readable_names(first_text(person.study.record, PATIENT_NAME)),
             birth_date=text(person.study.record, "PatientBirthDate"),
-            studies=sorted(records.items(), key=lambda each: each[1].get("StudyDate", ""))[::-1],
-            unheard=[names[each.node] for each in asked if each.status is not Status.ANSWERED],
+            studies=sorted(records.items(), key=lambda item: item[1].get("StudyDate", ""))[::-1],
+            unheard=[
+                names[member.node] for member in asked if member.status is not Status.ANSWERED
+            ],
             withholding=sorted(map(self._node.context.name_of, found.withholding)),
             none_chosen=none_chosen,
             has_matching_priors=await self._has_matching_priors(study),
@@ -100,7 +102,8 @@ def zip_download(
     node: WholeNode, medium: Medium | DeidentifiedMedium, texts: Texts, made: datetime
 ) -> ASGIApp:
     """An export as a zip file. Its name has no patient, and says if instances are missing."""
-    made, is_deidentified = made.astimezone(), isinstance(medium, DeidentifiedMedium)
+    made = made.astimezone()
+    is_deidentified = isinstance(medium, DeidentifiedMedium)
 
     async def work(send: Write) -> None:
         async with zip_stream(send, made) as new_file:

@@ -110,7 +110,8 @@ class Studies(Views):
     @post("/studies/page")
     async def turn_page(self, request: Request) -> Response:
         """Show the page `after` a position, or go `back` to the page with a given number."""
-        search, form = _known_search(request), await read_form(request)
+        search = _known_search(request)
+        form = await read_form(request)
         try:
             if "back" in form:
                 return _show(request, replace(search, pages=search.pages[: int(form["back"]) - 1]))
@@ -130,7 +131,8 @@ class Studies(Views):
         if "use" in form:
             filters = (await self._kept_filters(request)).get(form["use"], Filters())
             return _show(request, Search(filters=filters))
-        search, file = _known_search(request), self._node.context.home.filters_file
+        search = _known_search(request)
+        file = self._node.context.home.filters_file
         change = (
             (form["keep"], search.filters) if "keep" in form else (form.get("remove", ""), None)
         )
@@ -141,29 +143,31 @@ class Studies(Views):
     async def mark(self, request: Request) -> Response:
         """Give a `mark` to each `study`, or to `all` own studies of the search."""
         signer_name(self._user(request))
-        search, form = _known_search(request), await read_form(request)
+        search = _known_search(request)
+        form = await read_form(request)
         try:
-            mark, seen = NeedMark(form.get("mark", "")), int(form.get("seen", "")[:18])
+            mark = NeedMark(form.get("mark", ""))
+            seen = int(form.get("seen", "")[:18])
         except ValueError as error:
             raise LocalFault(
                 "The submitted form is incomplete or invalid.",
                 "Reload the page, and send it from there.",
             ) from error
         picked = {*map(check_uid, form.getlist("study"))}
-        uids, changed = sorted(await self._own_studies(search) if "all" in form else picked), 0
+        uids = sorted(await self._own_studies(search) if "all" in form else picked)
+        changed = 0
         for at in range(0, len(uids), MARKED_TOGETHER):
             some = uids[at : at + MARKED_TOGETHER]
             changed += await self._node.reports.needs.mark(some, mark, seen)
-        keep, marked = (
-            session_of(caller_of(request)).keep,
-            Marked(mark, changed, len(uids) - changed),
-        )
+        keep = session_of(caller_of(request)).keep
+        marked = Marked(mark, changed, len(uids) - changed)
         return redirect(request, f"/studies?search={keep(search)}&marked={keep(marked)}")
 
     async def _own_studies(self, search: Search) -> set[str]:
         """The UIDs of this clinic's studies on all pages of a list."""
         states = await ReportStates.read(self._node, self._node.reports, search.filters.report)
-        typed, uids = states.narrowed(search.read(), ours=True), set[str]()
+        typed = states.narrowed(search.read(), ours=True)
+        uids = set[str]()
         order = replace(search.order, after=None, count=MARKED_TOGETHER)
         while True:
             found = await search_own_archive(self._node.finder, typed, order)
@@ -208,8 +212,11 @@ class Studies(Views):
     @get("/studies")
     async def show(self, request: Request) -> Response:
         """The search field, and the studies of this clinic. The others follow by `found`."""
-        search, node, caller = self._search(request), self._node, caller_of(request)
-        found, fault = FoundStudies(()), search.fault
+        search = self._search(request)
+        node = self._node
+        caller = caller_of(request)
+        found = FoundStudies(())
+        fault = search.fault
         _, seen = node.context.archive.transactions
         user = self._user(request)
         marked = caller.session and caller.session.kept(request.query_params.get("marked", ""))
@@ -251,7 +258,8 @@ class Studies(Views):
     @get("/studies/found")
     async def found(self, request: Request) -> ASGIApp:
         """Stream the current page of the list. Each event has the whole page, as HTML."""
-        search, finder = _kept_search(request) or Search(), self._node.finder
+        search = _kept_search(request) or Search()
+        finder = self._node.finder
 
         async def work(send: SendEvents) -> None:
             _, seen = self._node.context.archive.transactions
@@ -285,20 +293,24 @@ class Studies(Views):
 
         The view that follows names the members whose studies may have been skipped.
         """
-        study, node = check_uid(request.path_params["study"]), self._node
+        study = check_uid(request.path_params["study"])
+        node = self._node
         search = self._search(request, LAST_LIST)
         unread = replace(search, filters=replace(search.filters, report=ReportState.UNREAD))
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
         here = (await node.finder.find_quickly(query, local_only=True)).matches
-        uid, missing = "", dict[NodeId, MemberAnswer]()
-        for after in (*(position_of(each.record, search.order) for each in here[:1]), None):
+        uid = ""
+        missing = dict[NodeId, MemberAnswer]()
+        for after in (*(position_of(match.record, search.order) for match in here[:1]), None):
             uid, gaps = await self._first_unread(unread, after)
-            missing |= {each.node: each for each in gaps}
+            missing |= {member.node: member for member in gaps}
             if uid:
                 break
         kept: dict[str, object] = {} if uid else {"search": replace(search, pages=())}
         if missing:
-            reasons = (_reason(texts_of(request), each, node.names()) for each in missing.values())
+            reasons = (
+                _reason(texts_of(request), member, node.names()) for member in missing.values()
+            )
             kept["unsearched"] = Unsearched(tuple(reasons))
         names = {key: session_of(caller_of(request)).keep(value) for key, value in kept.items()}
         suffix = f"?{urlencode(names)}" if names else ""
@@ -315,7 +327,8 @@ class Studies(Views):
         """
         missing: list[MemberAnswer] = []
         passed = [*search.pages]
-        node, found = self._node, FoundStudies((), after)
+        node = self._node
+        found = FoundStudies((), after)
         states = await ReportStates.read(node, node.reports, ReportState.UNREAD)
         typed = states.narrowed(search.read(), ours=search.filters.ours)
         restricted = await node.gate.withheld(LinkVisitor())
@@ -356,7 +369,8 @@ class Studies(Views):
     async def _listed(
         self, texts: Texts, search: Search, found: FoundStudies, states: ReportStates, *, over: bool
     ) -> dict[str, Any]:
-        names, (found, listed) = self._node.names(), await states.filtered(found)
+        names = self._node.names()
+        (found, listed) = await states.filtered(found)
         limits = found.limits or ReaderLimits((), (), is_named=False)
         rows = [study_row(self._node, match, names) for match in found.matches]
         self._listed_modalities.update({m for row in rows for m in row.modalities} & {*MODALITIES})
@@ -373,14 +387,17 @@ class Studies(Views):
             "silent": sum(
                 answer.status not in (Status.TRUNCATED, Status.ANSWERED) for answer in found.missing
             ),
-            "can_wait": (bool(found.covered) or any(each.is_missing for each in found.missing))
+            "can_wait": (bool(found.covered) or any(member.is_missing for member in found.missing))
             and not search.all_text
             and can_be_kept(search.text)
             and all(
-                e.text != search.text for e in self._node.kept_searches.views(acting_user().name)
+                view.text != search.text
+                for view in self._node.kept_searches.views(acting_user().name)
             ),
             "waiting": [names.get(node) or short(node) for node in found.waiting],
-            "missing": [(_reason(texts, each, names), each.absence) for each in found.missing],
+            "missing": [
+                (_reason(texts, member, names), member.absence) for member in found.missing
+            ],
         }
 
 

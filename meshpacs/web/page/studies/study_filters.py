@@ -28,7 +28,11 @@ X_RAY = "X-ray"
 PAGE_ROWS = 100
 
 RETURNED = tuple(
-    sorted(e.tag for e in attributes_to(Level.STUDY) if e.level is Level.STUDY or not e.counted)
+    sorted(
+        attribute.tag
+        for attribute in attributes_to(Level.STUDY)
+        if attribute.level is Level.STUDY or not attribute.counted
+    )
 )
 """A study's attributes without the patient's counts, which cost a statement for each row."""
 
@@ -95,7 +99,8 @@ class Search(Frozen):
 
     @property
     def order(self) -> Order:
-        sort, after = self.filters.sort, self.pages[-1] if self.pages else None
+        sort = self.filters.sort
+        after = self.pages[-1] if self.pages else None
         return Order(sort.lstrip("-"), sort.startswith("-"), after, PAGE_ROWS)
 
     def read(self) -> TypedSearch:
@@ -104,7 +109,8 @@ class Search(Frozen):
         Raises:
             LocalFault: a text is too long, or has an error.
         """
-        filters, today = self.filters, datetime.now(UTC).astimezone().date()
+        filters = self.filters
+        today = datetime.now(UTC).astimezone().date()
         search = read_search(
             "" if self.all_text else self.text,
             filters.keys(today),
@@ -127,7 +133,8 @@ def search_in(form: Mapping[str, str]) -> Search:
     since, until = (day_in(form.get(name, "")) for name in ("since", "until"))
     if since and until and until < since:
         since, until = until, since
-    period, sort = form.get("period", ""), form.get("sort", "")
+    period = form.get("period", "")
+    sort = form.get("sort", "")
     filters = Filters(
         here=form.get("where") in ("here", "ours"),
         ours=form.get("where") == "ours",
@@ -196,7 +203,7 @@ def keep_filters(file: Path, user: str, name: str, filters: Filters | None) -> N
     stored = JsonFile(file, _Document, "keep the filters again")
     with stored.locked() as document:
         users = document.users
-        kept = {each: value for each, value in users.get(user, {}).items() if each != name}
+        kept = {key: value for key, value in users.get(user, {}).items() if key != name}
         if filters is not None:
             if len(kept) >= MAX_KEPT_FILTERS:
                 raise LocalFault("You have {n} saved filters.", "Remove one first.").format(

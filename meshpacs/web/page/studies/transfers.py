@@ -50,7 +50,8 @@ class Transfers(Views):
     async def send(self, request: Request) -> ASGIApp:
         """Send a study to an AE."""
         form = await read_form(request)
-        study_uid, title = _study_uid(form), form.get("machine", "")
+        study_uid = _study_uid(form)
+        title = form.get("machine", "")
         texts = texts_of(request)
 
         async def work(send: SendEvents) -> None:

@@ -49,7 +49,8 @@ class ConflictViews(Views):
     async def choose(self, request: Request) -> Response:
         """Use the newer or the first versions, link their patients, or remove inactive ones."""
         form = await read_form(request)
-        study, choice = form.get("study", ""), form.get("use", "")
+        study = form.get("study", "")
+        choice = form.get("use", "")
         corrections = self._node.corrections
         if choice == "remove":
             await corrections.remove(study)
@@ -85,6 +86,7 @@ async def _titles(node: WholeNode, texts: Texts, studies: Sequence[VersionsView]
 def _title(texts: Texts, record: Record) -> str:
     """Patient, description and date of a study."""
     names = readable_names(text(record, "PatientName"))
-    description, day = text(record, "StudyDescription"), text(record, "StudyDate")
+    description = text(record, "StudyDescription")
+    day = text(record, "StudyDate")
     parts = (*names[:1], text(record, "PatientID"), description, texts.day(day))
     return " · ".join(part.strip() for part in parts if part.strip())

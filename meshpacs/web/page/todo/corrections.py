@@ -17,8 +17,8 @@ async def may_correct(node: WholeNode, role: UserRole, study_uid: str) -> bool:
     if not role.includes(UserRole.STAFF):
         return False
     items = await items_for(node, role)
-    uids = {*items.mixed, *(each.study_uid for each in items.results)}
-    uids.update(*(each.study_uids for each in items.doubts))
+    uids = {*items.mixed, *(result.study_uid for result in items.results)}
+    uids.update(*(doubt.study_uids for doubt in items.doubts))
     return study_uid in uids or bool(await _reports_for(node, study_uid))
 
 
@@ -32,10 +32,10 @@ async def follow_correction(node: WholeNode, study_uid: str) -> None:
 async def _reports_for(node: WholeNode, study_uid: str) -> list[str]:
     """The names of the refused reports for which a study is offered."""
     names = []
-    for each in await node.practice_store.refused():
-        offered = await waiting.studies_named(node, each) + await waiting.studies_to_choose(
-            node, each
+    for message in await node.practice_store.refused():
+        offered = await waiting.studies_named(node, message) + await waiting.studies_to_choose(
+            node, message
         )
         if study_uid in map(study_uid_of, offered):
-            names.append(each.name)
+            names.append(message.name)
     return names

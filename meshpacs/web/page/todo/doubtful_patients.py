@@ -27,7 +27,8 @@ def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
     today = datetime.fromtimestamp(node.context.clock.wall_s(), UTC).astimezone().date()
     by_id: dict[str, dict[Demographics, str]] = {}
     for record in node.context.archive.studies_with_shared_id(today - RECENT, today):
-        uid, patient = stripped_text(record, STUDY_INSTANCE_UID), patient_of(record)
+        uid = stripped_text(record, STUDY_INSTANCE_UID)
+        patient = patient_of(record)
         has_own_id = stripped_text(record, ISSUER_OF_PATIENT_ID) in ("", node.patients.own_issuer)
         if has_own_id and node.ownership.owns(uid):
             by_id.setdefault(patient.number, {})[patient] = uid

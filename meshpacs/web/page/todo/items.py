@@ -52,20 +52,25 @@ class Items(Frozen, kw_only=True):
 
 async def items_for(node: WholeNode, role: UserRole) -> Items:
     """What waits for staff, or for administrators."""
-    read, archive = node.context.executor.read, node.context.archive
+    read = node.context.executor.read
+    archive = node.context.archive
     practice = await waiting.waiting(node, node.practice_software.hl7_senders)
     items = Items(
         mixed=await read(archive.split_studies.with_two_patients, node.patients.links.decision),
         doubts=await read(lambda: [*doubtful_patients(node)]),
         proposals=practice.proposals,
         refused=practice.refused,
-        results=[each for each in await node.results.unsent() if each.state is ResultState.REFUSED],
+        results=[
+            result for result in await node.results.unsent() if result.state is ResultState.REFUSED
+        ],
         conflicts=await node.corrections.undecided(),
         in_other_views={"questions": node.questions.count()},
     )
     if not role.includes(UserRole.ADMINISTRATOR):
         return items
-    requests = [each.state.decision for each in node.collections.all() if each.is_source]
+    requests = [
+        collection.state.decision for collection in node.collections.all() if collection.is_source
+    ]
     return replace(
         items,
         in_other_views={
@@ -74,7 +79,7 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
             "callers": await count_unapproved(node),
             "senders": len(practice.refused_hosts),
         },
-        rejections=[each for each in node.rejections.all() if each.why],
+        rejections=[rejection for rejection in node.rejections.all() if rejection.why],
         forwarding=await node.forwarding.undecided(),
         problems=_waiting_problems(node),
     )
@@ -84,9 +89,9 @@ def _waiting_problems(node: WholeNode) -> list[Problem]:
     """The `WAITING_KINDS` in the last health report, except those that have their own rows."""
     if (latest := node.health.latest) is None:
         return []
-    listed = {each.identity for each in node.rejections.problems()}
+    listed = {problem.identity for problem in node.rejections.problems()}
     return [
-        each
-        for each in latest.troubles
-        if latest.kinds.of(each).kind in WAITING_KINDS and each.identity not in listed
+        problem
+        for problem in latest.troubles
+        if latest.kinds.of(problem).kind in WAITING_KINDS and problem.identity not in listed
     ]

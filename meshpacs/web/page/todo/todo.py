@@ -40,12 +40,15 @@ class ToDoViews(Views):
 
     @get("/todo", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
-        node, role = self._node, caller_of(request).role
+        node = self._node
+        role = caller_of(request).role
         if role.includes(UserRole.ADMINISTRATOR):
             await node.health.report()  # the items include the problems in the last report
         items = await self._collect(role)
         versions = await node.corrections.studies() if items.conflicts else ()
-        conflicts = [each for each in versions if each.study_uid in items.conflicts[:SHOWN]]
+        conflicts = [
+            version for version in versions if version.study_uid in items.conflicts[:SHOWN]
+        ]
         return self._writer.page(
             request,
             "todo.html",
@@ -55,7 +58,7 @@ class ToDoViews(Views):
             rows=await self._study_rows(items),
             conflicts=conflicts,
             **await conflict_details(node, texts_of(request), conflicts),
-            departments=[each for each in await departments(node.practice_store) if each.waiting],
+            departments=[row for row in await departments(node.practice_store) if row.waiting],
             done=request.query_params.get("done"),
             to_todo="?todo",
             **await practice_rows(node, items.proposals, items.refused, items.results),
@@ -64,7 +67,8 @@ class ToDoViews(Views):
     @get("/todo/count", UserRole.STAFF)
     async def count(self, request: Request) -> Response:
         """The count in the top bar, which a page asks for after it has loaded."""
-        role, counts = caller_of(request).role, self._writer.todo_counts
+        role = caller_of(request).role
+        counts = self._writer.todo_counts
         if trio.current_time() - self._counted_s.get(role, -inf) > COUNT_S:
             await self._collect(role)
         return HTMLResponse(str(counts[role] or ""), headers=HEADERS)
@@ -77,22 +81,24 @@ class ToDoViews(Views):
 
     async def _study_rows(self, items: Items) -> dict[str, list[StudyRow]]:
         """For each study that a shown item names, one row for each of its patients."""
-        node, names = self._node, self._node.names()
+        node = self._node
+        names = self._node.names()
         uids = {
             *items.mixed[:SHOWN],
-            *(uid for each in items.doubts[:SHOWN] for uid in each.study_uids),
-            *(each.study_uid for each in items.rejections[:SHOWN]),
-            *(each.study_uid for _, each in items.forwarding[:SHOWN]),
+            *(uid for doubt in items.doubts[:SHOWN] for uid in doubt.study_uids),
+            *(rejection.study_uid for rejection in items.rejections[:SHOWN]),
+            *(study.study_uid for _, study in items.forwarding[:SHOWN]),
         }
         rows = {}
         for uid in uids:
             matches = await studies_with(node, STUDY_INSTANCE_UID, uid)
-            rows[uid] = [study_row(node, each, names) for each in matches]
+            rows[uid] = [study_row(node, match, names) for match in matches]
         return rows
 
     @post("/todo/rejections/{note}", UserRole.ADMINISTRATOR)
     async def decide_rejection(self, request: Request) -> Response:
-        form, notes = await read_form(request), self._node.rejections
+        form = await read_form(request)
+        notes = self._node.rejections
         decisions = {"accept": notes.accept, "dismiss": notes.dismiss}
         decide = choice(decisions.__getitem__, form.get("decision", ""))
         await decide(request.path_params["note"])
@@ -100,7 +106,8 @@ class ToDoViews(Views):
 
     @post("/todo/forwarding/{rule}/{study}", UserRole.ADMINISTRATOR)
     async def decide_forwarding(self, request: Request) -> Response:
-        form, forwarding = await read_form(request), self._node.forwarding
+        form = await read_form(request)
+        forwarding = self._node.forwarding
         decisions = {"retry": forwarding.retry, "dismiss": forwarding.dismiss}
         decide = choice(decisions.__getitem__, form.get("decision", ""))
         await decide(request.path_params["rule"], request.path_params["study"])

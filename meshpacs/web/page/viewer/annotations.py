@@ -76,7 +76,8 @@ def read_states(documents: Iterable[bytes], is_shown: Callable[[str, str], bool]
     and returns whether the image is available and of the same patient. A state that a user of
     meshpacs has saved has its `series`, by which it can be removed.
     """
-    states, size = [], 0
+    states = []
+    size = 0
     parsed = [msgspec.json.decode(document) for document in documents]
     for state in sorted(parsed, key=_created, reverse=True):
         shows = partial(is_shown, _text(state, "SOPInstanceUID"))
@@ -101,7 +102,9 @@ def _created(state: Item) -> tuple[str, str]:
 def describe_state(state: Item) -> Json:
     """The label, creator and DICOM date of a presentation state."""
     creators = _values(state, "ContentCreatorName")[:1]
-    groups = chain.from_iterable(each.values() for each in creators if isinstance(each, dict))
+    groups = chain.from_iterable(
+        creator.values() for creator in creators if isinstance(creator, dict)
+    )
     name = person_name("=".join(map(str, groups)))
     label = _text(state, "ContentDescription") or _text(state, "ContentLabel")
     return {
@@ -116,7 +119,8 @@ def annotations_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Jso
 
     `is_shown` returns whether annotations on an image are wanted.
     """
-    everywhere, areas = _images_of(state), _displayed_areas(state)
+    everywhere = _images_of(state)
+    areas = _displayed_areas(state)
     for annotation in _items(state, "GraphicAnnotationSequence"):
         for image, frames in _references(annotation, everywhere):
             if is_shown(image):
@@ -138,7 +142,7 @@ def looks_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Json]:
     own = {"only_window": True} if _text(state, "Manufacturer") == MANUFACTURER else {}
     windows = _items(state, "SoftcopyVOILUTSequence")
     for item in windows if own else (*windows, {}):
-        if images := [each for each in _references(item, everywhere) if is_shown(each[0])]:
+        if images := [image for image in _references(item, everywhere) if is_shown(image[0])]:
             yield {"images": images, "attributes": _some(state, LOOK) | _some(item, WINDOW), **own}
 
 
@@ -147,7 +151,7 @@ def looks_in(state: Item, is_shown: Callable[[str], bool]) -> Iterator[Json]:
 
 def _images_of(state: Item) -> list[Reference]:
     series = _items(state, "ReferencedSeriesSequence")
-    return [reference for each in series for reference in _references(each)]
+    return [reference for item in series for reference in _references(item)]
 
 
 def _references(item: Item, default: Sequence[Reference] = ()) -> Sequence[Reference]:
@@ -177,7 +181,8 @@ class _Area(Frozen):
         """Column and row of a place in the displayed area, whose lower right corner is 1, 1."""
         if self.is_turned:
             x, y = y, x
-        (left, right), (top, bottom) = self.columns, self.rows
+        (left, right) = self.columns
+        (top, bottom) = self.rows
         return left + x * (right - left), top + y * (bottom - top)
 
 
@@ -233,7 +238,7 @@ def _text_object(item: Item, area: _Area | None, **where: Any) -> Iterator[Json]
     if len(corners) != 2:
         yield _annotation("text", anchor, text, **where)
         return
-    (left, right), (top, bottom) = (sorted(each) for each in zip(*corners, strict=True))
+    (left, right), (top, bottom) = (sorted(axis) for axis in zip(*corners, strict=True))
     yield _annotation("text", [(left, top), (right, bottom)], text, **where)
     if anchor and _text(item, "AnchorPointVisibility") == "Y":
         ((x, y),) = anchor
@@ -253,7 +258,7 @@ def _points(item: Item, keyword: str, units: str, area: _Area | None) -> list[Po
         return []
     if named == "PIXEL":
         return points
-    return [area.point(*each) for each in points] if area else []
+    return [area.point(*point) for point in points] if area else []
 
 
 # ------------------------------------------------------------ attributes
@@ -278,7 +283,7 @@ def _values(item: Item, keyword: str) -> list[Any]:
 
 
 def _items(item: Item, keyword: str) -> list[Item]:
-    return [each for each in _values(item, keyword) if isinstance(each, dict)]
+    return [value for value in _values(item, keyword) if isinstance(value, dict)]
 
 
 def _text(item: Item, keyword: str) -> str:
@@ -290,5 +295,5 @@ def _text(item: Item, keyword: str) -> str:
 def _numbers(item: Item, keyword: str) -> list[float]:
     """All values of an attribute; empty if one of them is not a number."""
     values = _values(item, keyword)
-    are_numbers = all(isinstance(each, int | float) and abs(each) < LARGEST for each in values)
+    are_numbers = all(isinstance(value, int | float) and abs(value) < LARGEST for value in values)
     return values if are_numbers else []

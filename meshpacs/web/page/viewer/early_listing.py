@@ -36,7 +36,8 @@ class EarlyListings:
         begin_viewing: Callable[[QueryResult], Awaitable[None]],
     ) -> None:
         """Find the instances, begin viewing after `note_opened`, and wait for `take`."""
-        key, listing = (study, acting_user()), _Listing()
+        key = (study, acting_user())
+        listing = _Listing()
         if self._listings.setdefault(key, listing) is not listing:
             return
         try:

@@ -138,7 +138,8 @@ class FullViewer(Views):
         }
         if request.headers.get("if-none-match") == tag:
             return Response(status_code=304, headers=headers)
-        media_type, root = media_type_of(name), _root(request)
+        media_type = media_type_of(name)
+        root = _root(request)
         is_compressed = "gzip" in request.headers.get("accept-encoding", "")
         if is_compressed:
             headers["Content-Encoding"] = "gzip"

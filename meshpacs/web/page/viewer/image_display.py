@@ -106,7 +106,8 @@ class ImageDisplay(Views):
         uids = _listed(re.sub(r"[;\s]", ",", asked.get("studyUID", "")))
         if 0 < len(uids) <= 2:
             return redirect(request, _viewer(uids))
-        absent, of_patient = 0, asked.get("requestType", "").upper() == "PATIENT"
+        absent = 0
+        of_patient = asked.get("requestType", "").upper() == "PATIENT"
         if uids or ("accessionNumber" in asked and not of_patient):
             studies, absent = await self._listed_studies(uids, asked)
             selects = True
@@ -119,7 +120,7 @@ class ImageDisplay(Views):
                 wanted, names_patient=True, described=described
             )
             # A link with a merged Patient ID has the name from before the merge, too.
-            named = (each for each in person.described if each.number == wanted.number)
+            named = (patient for patient in person.described if patient.number == wanted.number)
             _check_patient(next(named, person.patient), asked)
             found = await self._patients.studies(person, names_patient=True)
             every = found.matches or (person.study,)
@@ -135,8 +136,10 @@ class ImageDisplay(Views):
         most = int(count) if re.fullmatch("[0-9]{1,9}", count) else 0
         uids = [*dict.fromkeys(map(study_uid_of, studies))][: most or None]
         # The patient's view is addressed by a study, which must have one patient.
-        mixed = {study_uid_of(e) for e in studies if self._patients.is_mixed(e.patients)}
-        view = f"/patients/{quote(next((e for e in uids if e not in mixed), uids[0]))}"
+        mixed = {
+            study_uid_of(study) for study in studies if self._patients.is_mixed(study.patients)
+        }
+        view = f"/patients/{quote(next((uid for uid in uids if uid not in mixed), uids[0]))}"
         if not (selects or most) or len(uids) > MOST_SELECTED:
             return redirect(request, view)
         if len(uids) <= 2 and not absent:
@@ -146,7 +149,8 @@ class ImageDisplay(Views):
 
     async def _listed_studies(self, uids: Sequence[str], asked: Asked) -> tuple[list[Match], int]:
         """The studies with these UIDs or else accession numbers, and how many were not found."""
-        patients, written = self._patients, asked.get("accessionNumber", "")
+        patients = self._patients
+        written = asked.get("accessionNumber", "")
         patient_id = parse_patient_id(asked["patientID"]) if "patientID" in asked else None
         studies: list[Match] = []
         faults: list[MeshError] = []
@@ -191,7 +195,8 @@ def _check_patient(patient: StudyPatient, asked: Asked) -> None:
 
 def _filtered(studies: Sequence[Match], asked: Asked) -> list[Match]:
     """The studies within the link's period that have one of its modalities."""
-    first, last = _bound(asked, "lowerDateTime", "0"), _bound(asked, "upperDateTime", "9")
+    first = _bound(asked, "lowerDateTime", "0")
+    last = _bound(asked, "upperDateTime", "9")
     wanted = {*_listed(asked.get("modalitiesInStudy", "").upper().replace("\\", ","))}
     found = [
         match

@@ -67,7 +67,9 @@ RETURNED = tuple(
 )  # fmt: skip
 
 OF_PATIENT = tuple(
-    each.tag for each in attributes.attributes_to(Level.PATIENT) if each.tag in RETURNED
+    attribute.tag
+    for attribute in attributes.attributes_to(Level.PATIENT)
+    if attribute.tag in RETURNED
 )
 
 FIRST_ANSWERS_US: Micros = SECOND // 2
@@ -123,7 +125,8 @@ class Images(Views):
     @post("/images/{study}/prepare")
     async def prepare(self, request: Request) -> Response:
         """Start listing a study as soon as the user presses the mouse button on a link to it."""
-        study, texts = check_uid(request.path_params["study"]), texts_of(request)
+        study = check_uid(request.path_params["study"])
+        texts = texts_of(request)
 
         async def find() -> QueryResult:
             if await self._node.retrievals.prepare_viewing(study):
@@ -147,8 +150,10 @@ class Images(Views):
 
         `withdrawn` says that images may be gone because of a decision, and not only out of reach.
         """
-        node, study = self._node, check_uid(request.path_params["study"])
-        revision, found = node.revision.now(), await self._find_study(study)
+        node = self._node
+        study = check_uid(request.path_params["study"])
+        revision = node.revision.now()
+        found = await self._find_study(study)
         limits = found.report and found.report.limits
         document = {
             "count": _count(found),
@@ -178,7 +183,8 @@ class Images(Views):
         The annotations on its images follow; those in this archive are sent at once. The query
         parameter `later` says that the view was loaded earlier, or without this study.
         """
-        study, texts = check_uid(request.path_params["study"]), texts_of(request)
+        study = check_uid(request.path_params["study"])
+        texts = texts_of(request)
         if "later" in request.query_params:
             await self._prepare(study)
 
@@ -211,20 +217,23 @@ class Images(Views):
                 if is_own and (confirmed := await confirm(study, RETURNED, result, budget_us)):
                     result = confirmed
                 else:
-                    result, is_own = await self.find(study, {"budget_us": budget_us}), False
+                    result = await self.find(study, {"budget_us": budget_us})
+                    is_own = False
                     await send_contents()
             lacking = await awaited(self._node, study)
             more = self._absence(study, result) | ({"awaited": lacking} if lacking else {})
             await send({"event": "end", "missing": self._missing(result), **more})
             # The states at other clinics come last, as the answer may take long.
-            if any(_is_state(each) and not self._is_here(each) for each in result.matches):
+            if any(_is_state(match) and not self._is_here(match) for match in result.matches):
                 await send_annotations()
 
         return EventStream(work)
 
     async def _begin_viewing(self, study: str, contents: Json) -> None:
         """Tell the node the order of the images, and which one the viewer will show first."""
-        order = [each["uid"] for series in contents["series"] for each in series["instances"]]
+        order = [
+            instance["uid"] for series in contents["series"] for instance in series["instances"]
+        ]
         with suppress(MeshError):  # the request for the image reports the error
             await self._node.retrievals.begin_viewing(study, order, contents["first"])
 
@@ -238,7 +247,8 @@ class Images(Views):
 
     def _absence(self, study: str, result: QueryResult) -> Json:
         """Those reasons for which instances of a study may be missing that apply."""
-        report, erasures = result.report, self._node.erasures
+        report = result.report
+        erasures = self._node.erasures
         is_withdrawn = not result.matches and erasures.is_erased(study)
         blocking = (
             report.limits.blocked_by if report and report.limits and not result.matches else ()
@@ -248,7 +258,7 @@ class Images(Views):
             "limited": bool(result.withholding),
             "erased": is_withdrawn and not erasures.is_restricted(study),
             "restricted": is_withdrawn and erasures.is_restricted(study),
-            "blocked_by": sorted(self._node.names().get(each) or short(each) for each in blocking),
+            "blocked_by": sorted(self._node.names().get(node) or short(node) for node in blocking),
         }
         return {name: value for name, value in reasons.items() if value}
 
@@ -277,15 +287,18 @@ class Images(Views):
         shown = [match for match in result.matches if not _is_state(match)] or result.matches
         by_uid = {_uid(match): match for match in shown}
         stacks = arrange(match.record for match in shown)
-        documents = (e.record for s in stacks if s.kind is not Kind.IMAGE for e in s.entries)
-        reports = (each for each in documents if text(each, "Modality") in REPORT_MODALITIES)
-        comments = [text(each, "ImageComments") for each in reports]
+        documents = (
+            entry.record for s in stacks if s.kind is not Kind.IMAGE for entry in s.entries
+        )
+        reports = (record for record in documents if text(record, "Modality") in REPORT_MODALITIES)
+        comments = [text(report, "ImageComments") for report in reports]
         late = late_images(series_and_modalities(shown), comments) if comments else {}
         for stack in stacks:
-            matches = [by_uid[each.uid] for each in stack.entries]
-            keys = [(each.origin, *map(each.record.get, OF_PATIENT)) for each in matches]
+            matches = [by_uid[entry.uid] for entry in stack.entries]
+            keys = [(match.origin, *map(match.record.get, OF_PATIENT)) for match in matches]
             places = {
-                key: place_of_patient(e) for key, e in dict(zip(keys, matches, strict=True)).items()
+                key: place_of_patient(match)
+                for key, match in dict(zip(keys, matches, strict=True)).items()
             }
             entries = [
                 {
@@ -297,7 +310,7 @@ class Images(Views):
                 }
                 for key, entry in zip(keys, stack.entries, strict=True)
             ]
-            holders = {each.holders for each in matches}
+            holders = {match.holders for match in matches}
             others = {node for some in holders for node in some} - {self._node.node}
             series.append(
                 {
@@ -313,7 +326,8 @@ class Images(Views):
                     "instances": entries,
                 }
             )
-        record, main = stacks[0].entries[0].record, main_stack(stacks)
+        record = stacks[0].entries[0].record
+        main = main_stack(stacks)
         return {
             "title": text(record, "StudyDescription"),
             "day": texts.day_time(text(record, "StudyDate"), text(record, "StudyTime")),
@@ -395,7 +409,7 @@ def priors_of(request: Request) -> list[str]:
 async def awaited(node: WholeNode, study_uid: str) -> int:
     """The number of instances that a modality has announced by MPPS, and not sent."""
     steps = node.performed_steps
-    return sum([(await steps.view(each)).missing for each in await steps.of_studies([study_uid])])
+    return sum([(await steps.view(step)).missing for step in await steps.of_studies([study_uid])])
 
 
 def check_uid(uid: str) -> str:
@@ -421,7 +435,7 @@ def _is_state(match: Match) -> bool:
 
 def _first_image(stack: Stack) -> tuple[str, str] | None:
     """The UIDs of a series and of its middle image, if each instance is one image."""
-    if stack.kind is not Kind.IMAGE or any(each.frames > 1 for each in stack.entries):
+    if stack.kind is not Kind.IMAGE or any(entry.frames > 1 for entry in stack.entries):
         return None
     return stack.uid, stack.entries[(len(stack.entries) - 1) // 2].uid
 

@@ -79,8 +79,11 @@ REQUIRED = (
 
 OPTIONAL = ("IssuerOfPatientID", "StudyDescription", "PatientAge")
 
-HEAD_PART, HEAD_ANGLE = 0.2, 0.45
-"""Length of an arrow's head, as a part of the arrow, and the angle of its sides in radians."""
+HEAD_PART = 0.2
+"""Length of an arrow's head, as a fraction of the arrow."""
+
+HEAD_ANGLE = 0.45
+"""The angle of the sides of an arrow's head, in radians."""
 
 
 def series_of_link(link: str) -> str:
@@ -134,7 +137,9 @@ def _find(image: Dataset, frame: int, keyword: str) -> Any:
     """A value of an image, or of one frame in its functional groups; None if it has none."""
     groups = [*image.get("SharedFunctionalGroupsSequence", ())]
     groups += [*image.get("PerFrameFunctionalGroupsSequence", ())][frame - 1 : frame]
-    macros = [m for group in groups for each in group if each.VR == "SQ" for m in each.value]
+    macros = [
+        m for group in groups for element in group if element.VR == "SQ" for m in element.value
+    ]
     for place in (image, *macros):
         if keyword in place and place[keyword].value not in (None, ""):
             return place[keyword].value
@@ -182,10 +187,14 @@ def _presentation_state(
     data = Dataset()
     data.update(common)
     data.SpecificCharacterSet = "ISO_IR 192"
-    data.Modality, data.SeriesNumber = "PR", None
+    data.Modality = "PR"
+    data.SeriesNumber = None
     data.Laterality = None  # type 2C; the series can have annotations on images of both sides
-    data.SeriesDescription, data.Manufacturer = "Marks", MANUFACTURER
-    data.InstanceNumber, data.ContentLabel, data.ContentDescription = number, LAYER, "Marks"
+    data.SeriesDescription = "Marks"
+    data.Manufacturer = MANUFACTURER
+    data.InstanceNumber = number
+    data.ContentLabel = LAYER
+    data.ContentDescription = "Marks"
     data.PresentationCreationDate = now.strftime("%Y%m%d")
     data.PresentationCreationTime = now.strftime("%H%M%S")
     data.ContentCreatorName = _plain(creator, "^=\\")
@@ -203,10 +212,10 @@ def _presentation_state(
     windows = [
         _window(image, mark)
         for image, marks in annotated.values()
-        for mark in {each.frame: each for each in marks}.values()
+        for mark in {mark.frame: mark for mark in marks}.values()
         if _is_grey(image)
     ]
-    if windows := [each for each in windows if each is not None]:
+    if windows := [window for window in windows if window is not None]:
         data.SoftcopyVOILUTSequence = windows
     data.GraphicAnnotationSequence = [
         _graphic_annotation(image, annotation)
@@ -252,14 +261,17 @@ def _window(image: Dataset, mark: Mark) -> Dataset | None:
     """The window in which a mark was drawn: the user's, or the first one of its frame."""
     item = _item(ReferencedImageSequence=[_reference(image, mark.frame)])
     center, width, function = (
-        _find(image, mark.frame, each) for each in ("WindowCenter", "WindowWidth", "VOILUTFunction")
+        _find(image, mark.frame, keyword)
+        for keyword in ("WindowCenter", "WindowWidth", "VOILUTFunction")
     )
     if mark.window:
-        center, width, function = mark.window.center, mark.window.width, mark.window.shape
+        center = mark.window.center
+        width = mark.window.width
+        function = mark.window.shape
     if center is None or width is None:
         item.VOILUTSequence = image.get("VOILUTSequence", [])[:1]
         return item if item.VOILUTSequence else None
-    first = (_decimal(each if isinstance(each, float) else each[0]) for each in (center, width))
+    first = (_decimal(value if isinstance(value, float) else value[0]) for value in (center, width))
     item.WindowCenter, item.WindowWidth = first
     if function:
         item.VOILUTFunction = function
@@ -302,16 +314,19 @@ def _graphic_annotation(image: Dataset, annotation: Mark) -> Dataset:
 
 def _axes(corner: Point, opposite: Point) -> list[Point]:
     """The ends of the major and of the minor axis of the ellipse in a box."""
-    (left, top), (right, bottom) = corner, opposite
+    (left, top) = corner
+    (right, bottom) = opposite
     x, y = (left + right) / 2, (top + bottom) / 2
-    across, down = [(left, y), (right, y)], [(x, top), (x, bottom)]
+    across = [(left, y), (right, y)]
+    down = [(x, top), (x, bottom)]
     return across + down if abs(right - left) >= abs(bottom - top) else down + across
 
 
 def _head(tail: Point, tip: Point) -> list[Point]:
     """The points that draw an arrow's head, continuing a polyline that ends at the tip."""
     x, y = tail[0] - tip[0], tail[1] - tip[1]
-    length, direction = HEAD_PART * math.hypot(x, y), math.atan2(y, x)
+    length = HEAD_PART * math.hypot(x, y)
+    direction = math.atan2(y, x)
     one, other = (
         (tip[0] + length * math.cos(angle), tip[1] + length * math.sin(angle))
         for angle in (direction - HEAD_ANGLE, direction + HEAD_ANGLE)

@@ -45,7 +45,7 @@ def report_html(
     pictures: Mapping[tuple[str, int], str] | None = None,
 ) -> Markup:
     """One of the included reports as HTML. An export gives its `key_pictures`."""
-    last = [each for each in included.reports if not each.is_program_result][-1:]
+    last = [other for other in included.reports if not other.is_program_result][-1:]
     html = TEMPLATES.get_template("report.html").render(
         t=texts,
         report=report,
@@ -76,8 +76,8 @@ def for_viewer(texts: Texts, included: IncludedReports) -> Json:
 
     return {
         "reports": [
-            {"uid": each.uid, "is_addendum": each.is_addendum, **describe(each)}
-            for each in included.reports
+            {"uid": report.uid, "is_addendum": report.is_addendum, **describe(report)}
+            for report in included.reports
         ]
     }
 
@@ -103,7 +103,7 @@ def _warnings(texts: Texts, included: IncludedReports, report: ReportView) -> li
         names.append("is_withdrawn" if report.is_withdrawn else "replaced")
     if report.uid in included.with_lost_images and not included.has_no_images:
         names.append("lost_images")
-    uids = {each.uid for each in included.reports}
+    uids = {other.uid for other in included.reports}
     if report.is_addendum and report.predecessor and report.predecessor not in uids:
         names.append("without_report")
     if report.uid in included.continued:

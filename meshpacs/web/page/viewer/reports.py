@@ -68,15 +68,18 @@ class ReportViews(Views):
     @get("/images/{study}/reports")
     async def panel(self, request: Request) -> Response:
         """The signed reports as HTML for the panel and the panes, and the user's own drafts."""
-        values, user = await self._values(request), self._user(request)
+        values = await self._values(request)
+        user = self._user(request)
         drafts = await self._node.reports.store.drafts(values["study"])
-        own = [each for each in drafts if user and each.user == user.name]
-        others = sorted({each.user for each in drafts if each not in own})
+        own = [draft for draft in drafts if user and draft.user == user.name]
+        others = sorted({draft.user for draft in drafts if draft not in own})
         document = {
             "html": self._writer.write(request, "report_list.html", others=others, **values),
             **for_viewer(texts_of(request), values["included"]),
-            "seen": [each.uid for each in values["reports"]],
-            "is_reported": any(e.status.is_final and not e.is_withdrawn for e in values["reports"]),
+            "seen": [report.uid for report in values["reports"]],
+            "is_reported": any(
+                report.status.is_final and not report.is_withdrawn for report in values["reports"]
+            ),
             "drafts": to_json(own),
             "signer": user.signs_as if user and user.may_report else "",
         }
@@ -121,15 +124,16 @@ class ReportViews(Views):
     @get("/images/{study}/reports/print", UserRole.STAFF)
     async def letter(self, request: Request) -> Response:
         """All reports of a study under the letterhead, so that none lacks its addenda."""
-        values, config = await self._values(request), self._node.context.config.config
-        values["reports"] = [each for each in values["reports"] if not each.is_program_result]
+        values = await self._values(request)
+        config = self._node.context.config.config
+        values["reports"] = [report for report in values["reports"] if not report.is_program_result]
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (values["study"],)),), order=NEWEST_FIRST)
         found = (await self._node.finder.find_quickly(query)).matches
         self._node.patients.refuse_mixed(found)
         self._node.audit.note(Event.EXPORTED, values["study"], detail="printed the report")
         lines = config.reports_letterhead or (config.name,)
         included = replace(
-            values["included"], has_late_images=any(e.has_late_images for e in found)
+            values["included"], has_late_images=any(report.has_late_images for report in found)
         )
         values["report_html"] = partial(report_html, texts_of(request), included)
         values["awaited"] = await awaited(self._node, values["study"])
@@ -150,11 +154,12 @@ class ReportViews(Views):
         return draft, body
 
     async def _values(self, request: Request) -> dict[str, Any]:
-        node, study = self._node, check_uid(request.path_params["study"])
+        node = self._node
+        study = check_uid(request.path_params["study"])
         reports = await node.reports.of_study(study)
         found = await find_study(node, study)
-        rows = [study_row(node, each, node.names()) for each in found]
-        modalities = {str(each) for match in found for each in match.record.get(MODALITIES, ())}
+        rows = [study_row(node, match, node.names()) for match in found]
+        modalities = {str(code) for match in found for code in match.record.get(MODALITIES, ())}
         known = node.reports.submissions.archived.entries
         entries = await node.context.executor.read(known, study) if reports else {}
         included = IncludedReports(

@@ -21,21 +21,23 @@ def srgb_profile() -> bytes:
         value / 12.92 if value <= 0.04045 else ((value + 0.055) / 1.055) ** 2.4
         for value in (level / 255 for level in range(256))
     )
-    curve = struct.pack(">4s4xI256H", b"curv", 256, *(round(each * 0xFFFF) for each in linear))
+    curve = struct.pack(">4s4xI256H", b"curv", 256, *(round(value * 0xFFFF) for value in linear))
     tags = {
         b"desc": struct.pack(">4s4xI8s80x", b"desc", 5, b"sRGB"),
         b"cprt": struct.pack(">4s4x8s", b"text", b"None"),
         **{tag: b"XYZ \0\0\0\0" + _xyz(v) for tag, v in (PRIMARIES | {b"wtpt": WHITE}).items()},
         **dict.fromkeys((b"rTRC", b"gTRC", b"bTRC"), curve),
     }
-    table, at = struct.pack(">I", len(tags)), HEADER_BYTES + 4 + 12 * len(tags)
+    table = struct.pack(">I", len(tags))
+    at = HEADER_BYTES + 4 + 12 * len(tags)
     for tag, data in tags.items():
         table += struct.pack(">4sII", tag, at, len(data))
         at += len(data)
-    kind, date = b"scnrRGB XYZ ", (2026, 1, 1, 0, 0, 0)
+    kind = b"scnrRGB XYZ "
+    date = (2026, 1, 1, 0, 0, 0)
     header = struct.pack(">I4xI12s6H4s28x", at, 0x0210_0000, kind, *date, b"acsp") + _xyz(WHITE)
     return b"".join((header.ljust(HEADER_BYTES, b"\0"), table, *tags.values()))
 
 
 def _xyz(values: tuple[float, float, float]) -> bytes:
-    return struct.pack(">3i", *(round(each * 0x10000) for each in values))
+    return struct.pack(">3i", *(round(value * 0x10000) for value in values))

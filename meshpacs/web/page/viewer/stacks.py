@@ -19,7 +19,8 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.irregular_values import numbers_in
 
-FRAMES, ORIENTATION = tag_of("NumberOfFrames"), tag_of("ImageOrientationPatient")
+FRAMES = tag_of("NumberOfFrames")
+ORIENTATION = tag_of("ImageOrientationPatient")
 SOP_CLASS, ROWS, NUMBER = map(tag_of, ("SOPClassUID", "Rows", "InstanceNumber"))
 POSITION = tag_of("ImagePositionPatient")
 
@@ -90,7 +91,8 @@ def arrange(records: Iterable[Record]) -> tuple[Stack, ...]:
     groups = defaultdict[tuple[str, Kind, str], list[StackEntry]](list)
     for record in records:
         kind = _kind(stripped_text(record, SOP_CLASS), stripped_text(record, ROWS))
-        uid, number = first_text(record, SOP_INSTANCE_UID), _integer(stripped_text(record, NUMBER))
+        uid = first_text(record, SOP_INSTANCE_UID)
+        number = _integer(stripped_text(record, NUMBER))
         frames = max(_integer(stripped_text(record, FRAMES)), 1) if FRAMES in record else 1
         is_clip = frames > 1 and kind is Kind.IMAGE and text(record, "Modality") not in SLICED
         key = first_text(record, SERIES_INSTANCE_UID), kind, uid if is_clip else ""
@@ -150,13 +152,16 @@ def _reading_order(stack: Stack) -> tuple[object, ...]:
 def _stack(uid: str, kind: Kind, clip: str, entries: Iterable[StackEntry]) -> Stack:
     ordered = sorted(entries, key=attrgetter("number", "uid"))
     normal = _normal(ordered[0].record)
-    if kind is Kind.IMAGE and (places := _places([each.record for each in ordered], normal)):
+    if kind is Kind.IMAGE and (places := _places([entry.record for entry in ordered], normal)):
         slices = sorted(zip(places, ordered, strict=True), key=itemgetter(0))
         # Images of several times or echoes at one place stay in the order of their numbers.
         if all(above - below > SAME_MM for (below, _), (above, _) in pairwise(slices)):
             if places[0] > places[-1]:
                 slices.reverse()
-            placed = (StackEntry(e.record, e.uid, e.number, e.frames, place) for place, e in slices)
+            placed = (
+                StackEntry(entry.record, entry.uid, entry.number, entry.frames, place)
+                for place, entry in slices
+            )
             return Stack(uid, kind, tuple(placed), clip, normal)
     return Stack(uid, kind, tuple(ordered), clip)
 
@@ -168,8 +173,8 @@ def _places(records: Sequence[Record], normal: Sequence[float]) -> list[float]:
         if len(position := _numbers(record, POSITION)) != 3 or position in positions:
             return []  # the long series of MR end here, after their first volume
         positions[position] = None
-    oriented = {each.get(ORIENTATION): each for each in records}
-    if not all(_is_parallel(normal, _normal(each)) for each in oriented.values()):
+    oriented = {record.get(ORIENTATION): record for record in records}
+    if not all(_is_parallel(normal, _normal(record)) for record in oriented.values()):
         return []
     a, b, c = normal
     return [a * x + b * y + c * z for x, y, z in positions]
@@ -177,10 +182,12 @@ def _places(records: Sequence[Record], normal: Sequence[float]) -> list[float]:
 
 def _normal(record: Record) -> tuple[float, ...]:
     """The direction that is perpendicular to an image; empty if it is not known."""
-    axes, place = _numbers(record, ORIENTATION), _numbers(record, POSITION)
+    axes = _numbers(record, ORIENTATION)
+    place = _numbers(record, POSITION)
     if len(axes) != 6 or len(place) != 3:
         return ()
-    (a, b, c), (d, e, f) = axes[:3], axes[3:]
+    (a, b, c) = axes[:3]
+    (d, e, f) = axes[3:]
     return (b * f - c * e, c * d - a * f, a * e - b * d)
 
 

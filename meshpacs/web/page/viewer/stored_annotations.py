@@ -63,7 +63,7 @@ async def store_states(
 
     def write() -> list[bytes]:
         images = [_read(document) for document in documents]
-        if {each.image for each in marks} != {image.SOPInstanceUID for image in images}:
+        if {mark.image for mark in marks} != {image.SOPInstanceUID for image in images}:
             raise LocalFault(
                 "The clinic no longer has all of the annotated images.", "Load the page again."
             )
@@ -101,5 +101,5 @@ def _without_stored(node: WholeNode, study_uid: str, states: list[Dataset]) -> l
 def _read(document: bytes) -> Dataset:
     """The attributes of an image without its pixels and other long values."""
     elements: dict[str, dict[str, Any]] = msgspec.json.decode(document)
-    short = {tag: each for tag, each in elements.items() if "BulkDataURI" not in each}
+    short = {tag: element for tag, element in elements.items() if "BulkDataURI" not in element}
     return Dataset.from_json(short, lambda *_: None)

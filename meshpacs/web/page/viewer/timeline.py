@@ -37,7 +37,8 @@ class TimelineViews(Views):
     @get("/images/{study}/others")
     async def others(self, request: Request) -> Response:
         """The certain priors as JSON, as release 0.2.0 offered them."""
-        study, texts = request.path_params["study"], texts_of(request)
+        study = request.path_params["study"]
+        texts = texts_of(request)
         timeline = await find_timeline(self._node.patients, study)
         values = await timeline_values(self._writer, request, timeline)
         listed = [
@@ -56,13 +57,16 @@ class TimelineViews(Views):
     @get("/timeline/{study}")
     async def show(self, request: Request) -> Response:
         """The part of the page that `static/timeline.js` loads; `with` names the other studies."""
-        study, priors = request.path_params["study"], priors_of(request)
+        study = request.path_params["study"]
+        priors = priors_of(request)
         timeline = await find_timeline(self._node.patients, study)
         relations = set()
         for prior in priors:  # two studies are of two people unless the timeline says otherwise
             if prior in timeline.matching:  # its card says so
                 continue
-            found = {each for match, each in timeline.studies if study_uid_of(match) == prior}
+            found = {
+                relation for match, relation in timeline.studies if study_uid_of(match) == prior
+            }
             if found == {Relation.SAME}:
                 await self._node.patients.person_of(prior)  # refuses a study of two patients
             relations.add(found.pop() if len(found) == 1 else Relation.OTHER)
@@ -78,7 +82,8 @@ class TimelineViews(Views):
     @post("/timeline/{study}", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
         """Confirm or reject a match, and return to the view with the form."""
-        form, study = await read_form(request), request.path_params["study"]
+        form = await read_form(request)
+        study = request.path_params["study"]
         other, same = decision_in(form)
         view = await self._node.patients.decide(study, other, caller_of(request).name, same=same)
         if is_from_todo(request):
@@ -99,7 +104,8 @@ async def timeline_values(
 ) -> dict[str, Any]:
     """The values with which templates show a timeline."""
     node = writer.node
-    names, staff = node.names(), caller_of(request).role.includes(UserRole.STAFF)
+    names = node.names()
+    staff = caller_of(request).role.includes(UserRole.STAFF)
     states = await ReportStates.read(node, node.reports)
     return {
         "states": await states.of(match for match, _ in timeline.studies),
@@ -108,8 +114,8 @@ async def timeline_values(
         "possible": candidates(node, timeline, Relation.POSSIBLE),
         "similar": candidates(node, timeline, Relation.SIMILAR),
         "missing": [names.get(member) or short(member) for member in timeline.uncovered],
-        "gaps": [each.what for each in timeline.absences.values() if not each.covered],
-        "covered": [each.what for each in timeline.absences.values() if each.covered],
+        "gaps": [absence.what for absence in timeline.absences.values() if not absence.covered],
+        "covered": [absence.what for absence in timeline.absences.values() if absence.covered],
         "kept_text": "" if timeline.unsought else _as_typed(timeline.person.patient),
         "withholding": [names.get(member) or short(member) for member in timeline.withholding],
         "unsought": timeline.unsought,
@@ -119,6 +125,7 @@ async def timeline_values(
 
 def _as_typed(patient: StudyPatient) -> str:
     """A patient as the text of a search that can be kept; empty if there is none."""
-    name, born = patient.patient_name.strip("=").partition("=")[0], patient.birth_date
+    name = patient.patient_name.strip("=").partition("=")[0]
+    born = patient.birth_date
     text = " ".join((*name.split("^")[:3], f"{born[:4]}-{born[4:6]}-{born[6:]}"))
     return " ".join(text.split()) if can_be_kept(text) else ""

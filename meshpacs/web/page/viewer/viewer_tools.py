@@ -62,12 +62,14 @@ class ViewerTools(Views):
     @post("/images/{study}/marks", UserRole.STAFF)
     async def save_measurements(self, request: Request) -> Response:
         """Store measurements in a series of their own. This clinic owns it like an attachment."""
-        node, study_uid = self._node, check_uid(request.path_params["study"])
-        body, name = await read_body(request.receive), caller_of(request).name
+        node = self._node
+        study_uid = check_uid(request.path_params["study"])
+        body = await read_body(request.receive)
+        name = caller_of(request).name
         marks = read_marks(body).marks
         issuer = text_in(await node.attachments.check(study_uid), "IssuerOfPatientID")
         await node.attachments.learn_owners(study_uid)
-        images = frozenset(each.image for each in marks)
+        images = frozenset(mark.image for mark in marks)
         found = await node.retrievals.find_metadata(study_uid, instances=images)
         series = f"{node.node.hex()}/{name}/{sha256(body).hexdigest()}"
         await store_states(
@@ -84,7 +86,8 @@ class ViewerTools(Views):
     @get("/images/{study}/measurements", UserRole.STAFF)
     async def measurements(self, request: Request) -> Response:
         """The user's measurements that are not stored with the study."""
-        study_uid, name = check_uid(request.path_params["study"]), caller_of(request).name
+        study_uid = check_uid(request.path_params["study"])
+        name = caller_of(request).name
         found = await self._node.reports.measurements.of(study_uid, name)
         return JSONResponse(msgspec.to_builtins(found), headers=HEADERS)
 
@@ -101,12 +104,15 @@ class ViewerTools(Views):
 
         With `check` in the query, it only refuses what it would not erase.
         """
-        node, study_uid = self._node, check_uid(request.path_params["study"])
+        node = self._node
+        study_uid = check_uid(request.path_params["study"])
         series = check_uid(request.path_params["series"])
         keys = (STUDY_INSTANCE_UID, (study_uid,)), (SERIES_INSTANCE_UID, (series,))
         query = Query(Level.SERIES, keys, tuple(sorted(map(tag_of, MAKER))))
         found = (await node.finder.find_quickly(query, local_only=True)).matches
-        makers = {tuple(stripped_text(e.record, tag_of(name)) for name in MAKER) for e in found}
+        makers = {
+            tuple(stripped_text(match.record, tag_of(name)) for name in MAKER) for match in found
+        }
         if not makers or not makers <= ADDED:
             raise LocalFault(
                 "This is neither an attachment nor a saved measurement of this clinic.",

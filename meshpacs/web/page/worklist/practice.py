@@ -41,7 +41,7 @@ def senders(node: WholeNode) -> Mapping[str, object]:
     """The values of `practice_senders.html`: each recent sender, and whether it is listed now."""
     hosts = node.context.config.config.hl7_hosts
     recent = node.practice_software.hl7_senders.all()
-    return {"senders": [(each, is_listed(each.host, hosts)) for each in recent]}
+    return {"senders": [(sender, is_listed(sender.host, hosts)) for sender in recent]}
 
 
 async def practice_rows(
@@ -52,32 +52,36 @@ async def practice_rows(
 ) -> dict[str, object]:
     """The values of `practice_lists.html`: the first items of each kind, with their studies."""
     return {
-        "proposals": [(each, await _studies_of(node, each)) for each in proposed[:SHOWN]],
-        "refused": [await _refused_row(node, each) for each in refused[:SHOWN]],
-        "results": [(e, await own_study(node.context, e.study_uid)) for e in results[:SHOWN]],
+        "proposals": [
+            (proposal, await _studies_of(node, proposal)) for proposal in proposed[:SHOWN]
+        ],
+        "refused": [await _refused_row(node, message) for message in refused[:SHOWN]],
+        "results": [
+            (result, await own_study(node.context, result.study_uid)) for result in results[:SHOWN]
+        ],
         "further": len(proposed[SHOWN:]) + len(refused[SHOWN:]) + len(results[SHOWN:]),
     }
 
 
 async def _studies_of(node: WholeNode, proposal: Proposal) -> list[StudyRow]:
     found = await own_studies_with(node, PATIENT_ID, proposal.old.number)
-    changed = (each for each in found if study_uid_of(each) in proposal.study_uids)
-    return [study_row(node, each, node.names()) for each in changed]
+    changed = (study for study in found if study_uid_of(study) in proposal.study_uids)
+    return [study_row(node, study, node.names()) for study in changed]
 
 
 async def _refused_row(node: WholeNode, message: RefusedMessage) -> _RefusedRow:
     of_others = {
-        study_uid_of(each): each
-        for each in await waiting.studies_named(node, message)
-        if not await is_of_patient(node, message.patients, each)
+        study_uid_of(study): study
+        for study in await waiting.studies_named(node, message)
+        if not await is_of_patient(node, message.patients, study)
     }
     with_id = await waiting.studies_to_choose(node, message)
-    choices = [each for each in with_id if study_uid_of(each) not in of_others]
+    choices = [study for study in with_id if study_uid_of(study) not in of_others]
     names = node.names()
     return _RefusedRow(
         message,
-        choices=[study_row(node, each, names) for each in choices[:CHOICES]],
-        of_others=[study_row(node, each, names) for each in [*of_others.values()][:CHOICES]],
+        choices=[study_row(node, study, names) for study in choices[:CHOICES]],
+        of_others=[study_row(node, study, names) for study in [*of_others.values()][:CHOICES]],
     )
 
 

@@ -120,37 +120,40 @@ class ScheduledViews(Views):
 
         Steps without a date appear on every day.
         """
-        today, asked = f"{datetime.now(UTC).astimezone():%Y%m%d}", request.query_params
+        today = f"{datetime.now(UTC).astimezone():%Y%m%d}"
+        asked = request.query_params
         day = day_in(asked.get("day", "")).replace("-", "") or today
         start = _start_in(asked)
         found = await read_day(self._worklist, self._node.performed_steps, day)
-        of_day, counts, names = found.examinations, found.counts, self._node.names()
+        of_day = found.examinations
+        counts = found.counts
+        names = self._node.names()
         shown = of_day[start : start + PAGE_ROWS]
         reports = await ReportStates.read(self._node, self._node.reports)
         await self._node.prefetch.catch_up()
         timelines = await timelines_of(shown, self._node)
-        states = await reports.of(match for each in timelines for match, _ in each.studies)
-        offered = {today, day, *sorted(each for each in counts if each > today)[: DAYS_SHOWN - 1]}
+        states = await reports.of(match for timeline in timelines for match, _ in timeline.studies)
+        offered = {today, day, *sorted(day for day in counts if day > today)[: DAYS_SHOWN - 1]}
         return self._writer.page(
             request,
             "scheduled.html",
             today=today,
             states=states,
             day=day,
-            days=[(each, counts[each] + counts[""]) for each in sorted(offered)],
-            rows=[await self._row(*each, states) for each in zip(shown, timelines, strict=True)],
+            days=[(day, counts[day] + counts[""]) for day in sorted(offered)],
+            rows=[await self._row(*pair, states) for pair in zip(shown, timelines, strict=True)],
             previous=max(0, start - PAGE_ROWS) if start else None,
             following=start + PAGE_ROWS if start + PAGE_ROWS < len(of_day) else None,
             missing=sorted(
-                {names.get(n) or short(n) for each in timelines for n in each.uncovered}
+                {names.get(n) or short(n) for timeline in timelines for n in timeline.uncovered}
             ),
             unusable=found.unusable,
             messages=await self._node.practice_store.count_waiting()
             + len(await self._node.results.outbox.in_state(ResultState.REFUSED)),
             undecided=[
-                each.code
-                for each in await DepartmentStore(self._node.practice_store).all()
-                if each.kept and each.decision is Decision.UNDECIDED
+                department.code
+                for department in await DepartmentStore(self._node.practice_store).all()
+                if department.kept and department.decision is Decision.UNDECIDED
             ],
             iso_day=_iso_day,
             first_row=start,
@@ -161,8 +164,10 @@ class ScheduledViews(Views):
     async def _row(
         self, examination: Examination, timeline: Timeline, states: Mapping[str, ReportState]
     ) -> _Row:
-        step, progress = examination.step, examination.progress
-        entry, names = entry_of(step), self._node.names()
+        step = examination.step
+        progress = examination.progress
+        entry = entry_of(step)
+        names = self._node.names()
         all_own, attached, certain = examination.studies(self._node, timeline)
         is_done = {uid: states.get(uid) in (ReportState.REPORTED, None) for uid in all_own}
         own = min(all_own, key=is_done.__getitem__, default="")
@@ -190,7 +195,7 @@ class ScheduledViews(Views):
             rejected=candidates(self._node, timeline, Relation.REJECTED),
             further=len(certain[shown:]),
             state=progress.state,
-            performed=[await self._node.performed_steps.view(each) for each in progress.steps],
+            performed=[await self._node.performed_steps.view(step) for step in progress.steps],
             has_entry=examination.has_entry,
             prefetched=prefetched,
             consent=await self._node.consents.if_required(timeline.person.patient.patient_id),
@@ -202,7 +207,8 @@ class ScheduledViews(Views):
     @post("/scheduled/{entry}/match", UserRole.STAFF)
     async def decide(self, request: Request) -> Response:
         """Confirm or reject a possible prior, or undo a rejection; return to the entry's row."""
-        key, asked = request.path_params["entry"], request.query_params
+        key = request.path_params["entry"]
+        asked = request.query_params
         form = await read_form(request)
         step = await find_scheduled(self._node, key)
         study = as_study(step, self._node)
@@ -225,7 +231,8 @@ class ScheduledViews(Views):
     @get("/scheduled/{entry}", UserRole.STAFF)
     async def form(self, request: Request) -> Response:
         """The form of an entry. A `new` one may be for a `day`, or for the patient of a `study`."""
-        name, asked = request.path_params["entry"], request.query_params
+        name = request.path_params["entry"]
+        asked = request.query_params
         if name != "new":
             step = await trio.to_thread.run_sync(find_entry, self._node.context.home, name)
             return await self._form(request, entry_of(step))
@@ -233,10 +240,16 @@ class ScheduledViews(Views):
         entry = Entry(date=day_in(asked.get("day", "")) or f"{now:%Y%m%d}", time=f"{now:%H%M}")
         if "study" in asked:
             person = await self._node.patients.person_of(asked["study"])
-            patient, own = person.patient, self._node.patients.own_issuer
+            patient = person.patient
+            own = self._node.patients.own_issuer
             # Another clinic's Patient ID may be somebody else's here.
             number = next(
-                (each.number for each in person.numbers if own and each.issuer == own), ""
+                (
+                    patient_id.number
+                    for patient_id in person.numbers
+                    if own and patient_id.issuer == own
+                ),
+                "",
             )
             entry = replace(
                 entry,
@@ -250,8 +263,11 @@ class ScheduledViews(Views):
     @post("/scheduled/{entry}", UserRole.STAFF)
     async def save(self, request: Request) -> Response:
         """Add or change an entry. After an error the form keeps the typed values."""
-        name, form = request.path_params["entry"], await read_form(request)
-        home, old, typed = self._node.context.home, "" if name == "new" else name, _entry_in(form)
+        name = request.path_params["entry"]
+        form = await read_form(request)
+        home = self._node.context.home
+        old = "" if name == "new" else name
+        typed = _entry_in(form)
         try:
             stored = entry_of(await trio.to_thread.run_sync(find_entry, home, old)) if old else None
             if stored is not None:
@@ -297,7 +313,8 @@ class ScheduledViews(Views):
 
     @post("/scheduled/{entry}/cancel", UserRole.STAFF)
     async def cancel(self, request: Request) -> Response:
-        home, name = self._node.context.home, request.path_params["entry"]
+        home = self._node.context.home
+        name = request.path_params["entry"]
         entry = await trio.to_thread.run_sync(cancel_entry, home, name)
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
 
@@ -338,7 +355,7 @@ class ScheduledViews(Views):
     def _stations(self) -> Sequence[str]:
         with suppress(LocalFault):  # the view "Mesh" lists the error in the file
             aes = read_ae_registry(self._node.context.home.ae_registry_file)
-            return sorted({each.title for each in aes if "worklist" in each.services})
+            return sorted({ae.title for ae in aes if "worklist" in ae.services})
         return ()
 
 
