@@ -31,7 +31,7 @@ POLL_S = 0.2
 
 REMARKS = {
     "two_people_one_id": "Two patients may share one Patient ID, as names or birth dates differ",
-    "one_study_two_ids": "One study has two Patient IDs",
+    "one_study_two_ids": "One study has two Patient IDs, but a pseudonym stands for only one",
     "original_not_here": "The Patient ID is unknown, as the original is not in this archive",
 }
 

@@ -4,6 +4,7 @@ from collections.abc import Collection
 
 from meshpacs.dataset.attributes import Record, stripped_text, tag_of
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.query.mixed_studies import patient_of
 from meshpacs.web.page.texts import Texts
 
 
@@ -11,7 +12,7 @@ async def own_study_titles(node: WholeNode, texts: Texts, uids: Collection[str])
     """The date and description of each of these studies that was received here, by its UID.
 
     Copies are left out, because a separate practice may not read them. So are studies with images
-    of several patients, or with a part that another owner withholds.
+    of two people, or with a part that another owner withholds.
     """
 
     def title(record: Record) -> str:
@@ -23,5 +24,7 @@ async def own_study_titles(node: WholeNode, texts: Texts, uids: Collection[str])
     return {
         uid: title(study.records[0])
         for uid, study in found.items()
-        if study.received and len(study.records) == 1 and uid not in unreadable
+        if study.received
+        and uid not in unreadable
+        and not node.patients.is_mixed({patient_of(record) for record in study.records})
     }

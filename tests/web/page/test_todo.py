@@ -73,6 +73,15 @@ async def test_staff_correct_only_a_listed_study(nord, tmp_path):
     assert (await staff.post("/privacy/study/1.2/move", {"series": "1.2.1"})).status == 403
 
 
+async def test_a_listed_study_does_not_let_staff_correct_another(nord, tmp_path):
+    stray = instance("1.1.2.1", study="1.1", series="1.1.2", PatientID="4712", **BELA)
+    await nord.take_in(tmp_path / "n", {"2": stray, "3": file("1.2", "5", IDA)})
+    staff = await browser(nord.service, tmp_path)
+    assert await listed(staff) == (["Studies with two patients"], 1)
+    typed = {"number": "6", "confirmed": "yes"}
+    assert (await staff.post("/patients/1.2/correct", typed)).status == 403
+
+
 async def test_staff_move_the_stray_series_of_a_mixed_study(nord, tmp_path):
     stray = instance(
         "1.1.2.1", study="1.1", series="1.1.2", PatientID="4712", AccessionNumber="A1", **BELA

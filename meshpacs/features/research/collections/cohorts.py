@@ -56,14 +56,18 @@ class Cohorts(Component):
         return self._context.archive.transactions, len(self._notes.table.notes), self._links.all()
 
     def eligible(self, study_uids: Iterable[str]) -> dict[str, StudyPatient]:
-        """The given studies that this clinic owns and may release, with their patients."""
+        """The given studies that this clinic owns and may release, with their patients.
+
+        This is stricter than `Patients.is_mixed`. Pseudonym and date shift derive from one
+        identity, so a study with two is left out even if staff have confirmed one person.
+        """
         excluded = self.recipients.kept_from_research()
         notes = self._notes
         found = self._context.archive.study_patients(u for u in study_uids if u not in excluded)
         return {
             uid: patient_in(study.records[0])
             for uid, study in found.items()
-            if len(study.records) == 1  # else it has images of two patients
+            if len(study.records) == 1
             and self.ownership.our_origins(uid, study)
             and not (len(notes.table.notes) and notes.table.notes.restrictions(notes.digest(uid)))
         }

@@ -91,7 +91,10 @@ class PseudonymTables(Component):
         return table_rows(key, sightings) + absent
 
     def _mixed(self, query: str) -> Iterator[Sighting]:
-        """The matches that were received here, and are never released as they have two patients."""
+        """The matches that were received here, and are never released as they have two patients.
+
+        As in `Cohorts.eligible`, a confirmed match does not help: a pseudonym needs one identity.
+        """
         archive = self._context.archive
         excluded = self._cohorts.recipients.kept_from_research()
         try:

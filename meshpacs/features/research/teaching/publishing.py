@@ -109,7 +109,10 @@ class Publishing:
             )
         study = self._context.archive.study_patients([study_uid]).get(study_uid)
         if study is not None and len(study.records) > 1:
-            raise LocalFault("The study has images of two patients.", "Correct it first.")
+            raise LocalFault(
+                "The study's images differ in patient data, but a pseudonym needs one identity.",
+                "Correct the study first, even if all images are of one person.",
+            )
         raise LocalFault(
             "This clinic does not own the study.", "The clinic that received it can publish it."
         )

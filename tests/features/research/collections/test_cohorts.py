@@ -4,6 +4,7 @@ import hmac
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.features.research.collections.state import Original
 from meshpacs.node.corrections.patient_corrections import typed_values
 from tests.features.research.collections.lab import ct, store
@@ -49,3 +50,14 @@ async def test_a_correction_to_another_person_withdraws_a_reported_study(north, 
     await north.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
     for patient in ("ID77A|19610203", "ID77A|19610203^^^NORTH"):
         assert has_changed(north, stored_by_0_4_0(patient))
+
+
+@pytest.mark.parametrize("is_one_person", [False, True])
+async def test_a_study_with_two_patient_ids_is_neither_eligible_nor_published(north, is_one_person):
+    await store(north, ct(1, "A"), ct(1, "B", series=2), ct(2, "A"), ct(3, "B"))
+    others = ["1.2.826.0.1.2", "1.2.826.0.1.3"]
+    if is_one_person:
+        await north.service.patients.decide(*others, "staff", same=True)
+    assert [*north.service.collections.sources.cohorts.eligible([STUDY, *others])] == others
+    with pytest.raises(LocalFault, match="a pseudonym needs one identity"):
+        await north.service.publishing.outline(STUDY)
