@@ -74,11 +74,10 @@ class Round(Component):
     async def note_destination(self, *, is_acknowledged: bool = True) -> None:
         """Record that the destination has some of the study, for whoever erases or corrects it."""
         rule = self.rule
-        context = self.node.context
         if not self._is_noted:
-            clinic = f" ({context.name_of(rule.through)})" if rule.through else ""
+            clinic = f" ({self.node.context.name_of(rule.through)})" if rule.through else ""
             name = rule.destination + clinic
-            at_us = context.clock.wall() if is_acknowledged else 0
+            at_us = self.node.context.clock.wall() if is_acknowledged else 0
             await self._store.note_sent(rule, self.study.uid, name, at_us)
             self._is_noted = is_acknowledged
 

@@ -136,8 +136,8 @@ class Intake(Component):
                     )
                 },
             )
-            for reception, receipt in zip(ended, receipts, strict=True):
-                reception.earlier |= receipt.sop_uids
+            for open_receipt, receipt in zip(ended, receipts, strict=True):
+                open_receipt.earlier |= receipt.sop_uids
             self._ended = []
             self._on_receipts()
 

@@ -205,16 +205,15 @@ class RuleSender(Component):
 
     async def _judge(self, study: Study, due: _Due) -> tuple[Verdict, tuple[InstanceEntry, ...]]:
         """A study's state, and the instances to send now."""
-        read = self._context.executor.read
         progress = study.progress
         done = Verdict(State.SENT if progress.sent else State.IDLE)
         if not due.sop_uids:
             return done, ()
         if (check_us := await self._unfinished_until(study, due.record)) is not None:
             return Verdict(State.RECEIVING, check_us=check_us), ()
-        if not (visible := await read(self._visible, study, due)):
+        if not (visible := await self._context.executor.read(self._visible, study, due)):
             return done, ()
-        if await read(contains, await self._withheld(), study.uid):
+        if await self._context.executor.read(contains, await self._withheld(), study.uid):
             return Verdict(State.WITHHELD, REASONS[State.WITHHELD]), ()
         entries = tuple(entry for entry in visible if entry.sop_uid not in progress.refused)
         if not entries:
@@ -281,9 +280,8 @@ class RuleSender(Component):
 
     async def _check_some(self) -> bool:
         """Work out the states of some changed studies. False: there are none."""
-        clock = self._context.clock
         verdicts = []
-        for uid in await self._store.to_check(self.rule, clock.wall(), BATCH):
+        for uid in await self._store.to_check(self.rule, self._context.clock.wall(), BATCH):
             if study := await self._store.study(self.rule, uid):
                 try:
                     due = await self._context.executor.read(self._due, study)
@@ -292,7 +290,7 @@ class RuleSender(Component):
                     verdict = self._failed(study, fault)
                 verdicts.append((uid, study.changes, verdict))
         if verdicts:
-            await self._store.set_states(self.rule, verdicts, clock.wall())
+            await self._store.set_states(self.rule, verdicts, self._context.clock.wall())
         return bool(verdicts)
 
     async def follow_gate(self) -> None:
@@ -302,8 +300,8 @@ class RuleSender(Component):
         free = await self._store.in_state(self.rule, State.WAITING) if withheld else []
 
         def changed() -> list[str]:
-            released = [entry for entry in kept if entry not in withheld]
-            return released + [entry for entry in free if entry in withheld]
+            released = [uid for uid in kept if uid not in withheld]
+            return released + [uid for uid in free if uid in withheld]
 
         if (kept or free) and await self._store.recheck(await self._context.executor.read(changed)):
             self.wake()
@@ -341,7 +339,6 @@ class RuleSender(Component):
 
     async def _send(self, uid: str, page: str) -> None:
         """Judge a study again, and send what is still due."""
-        node = self._node
         store = self._store
         rule = self.rule
         context = self._context
@@ -371,7 +368,7 @@ class RuleSender(Component):
                 or {entry.sop_uid for entry in entries} - now.progress.sent - await self.unsent(uid)
                 or await read(context.archive.correction, uid) != correction
                 or await read(contains, await self._withheld(), uid)
-                or node.restored_home.holds_back(self._recipient)
+                or self._node.restored_home.holds_back(self._recipient)
             ):
                 return True
             known = newest
@@ -382,7 +379,7 @@ class RuleSender(Component):
         )
         accession = stripped_text(own[0][0], ACCESSION) if own else ""  # never another owner's
         round_ = destinations.Round(
-            node, store, rule, study, entries, accession, has_news, is_outdated
+            self._node, store, rule, study, entries, accession, has_news, is_outdated
         )
         began_us = context.clock.wall()
         await destinations.send(round_, page)

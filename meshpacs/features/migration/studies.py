@@ -213,21 +213,20 @@ class StudyCopier(Component):
 
     async def _damaged(self, local: Local) -> dict[str, str]:
         """The instances that cannot be read here, with the cause."""
-        archive = self._context.archive
         damaged = dict[str, str]()
 
         def read() -> None:
             for uid, entry in local.entries.items():
                 trio.from_thread.check_cancelled()
                 try:
-                    archive.verify(entry.root, entry.transfer_syntax)
+                    self._context.archive.verify(entry.root, entry.transfer_syntax)
                 except ObjectUnavailable as fault:
                     damaged[uid] = str(fault)
                 except BucketUnavailable:
                     raise
                 except (Damaged, Unavailable):
                     damaged[uid] = ""
-            archive.check_folder()  # a missing disk is not the fault of this study
+            self._context.archive.check_folder()  # a missing disk is not the fault of this study
 
         await self._context.executor.read(read)
         return damaged

@@ -154,15 +154,14 @@ async def cancel_order(node: NodeService, mention: Mention) -> None:
     Raises:
         LocalFault: there is no such order, or as `known_orders`.
     """
-    home = node.context.home
     store = node.practice_store
     known = await known_orders(node, mention)
     if not known:
         raise LocalFault(NO_SUCH_ORDER)
     for order in known:
         if not order.cancelled:
-            file = home.scheduled / f"{order.name}.json"
-            await trio.to_thread.run_sync(remove_entry, home, file, order.accession)
+            file = node.context.home.scheduled / f"{order.name}.json"
+            await trio.to_thread.run_sync(remove_entry, node.context.home, file, order.accession)
         at_s = mention.received_s or store.now_s()  # an earlier message may still come
         await store.save_order(
             replace(order, cancelled=True, received_s=at_s, sent_s=mention.sent_s)

@@ -88,7 +88,6 @@ async def update_entries(node: NodeService, change: PatientChange) -> None:
 
     The orders are changed last, because they are needed to tell which entries are the patient's.
     """
-    home = node.context.home
     store = node.practice_store
     orders = await store.orders_of(change.old.number)
     of_sender = {order.name for order in orders if order.source == change.source}
@@ -105,10 +104,10 @@ async def update_entries(node: NodeService, change: PatientChange) -> None:
         return has_id and (name in of_sender or change.resembles(patient))
 
     def update_files() -> None:
-        for item in entry_files(home):
+        for item in entry_files(node.context.home):
             if is_meant(item.file.stem, item.patient):
                 entry = (lambda old: old) if item.file.stem in later else change.entry
-                update_entry(home, item.file, entry, change.warnings)
+                update_entry(node.context.home, item.file, entry, change.warnings)
 
     def changed(patient: StudyPatient) -> StudyPatient:
         is_ordered = any(

@@ -292,13 +292,12 @@ class Prefetcher(Component):
 
         No search reveals that while the holder is off.
         """
-        archive = self._context.archive
         manifests = self._fetcher.manifests
         return {
             uid
-            for uid in study_uids.intersection(archive.partial_studies())
+            for uid in study_uids.intersection(self._context.archive.partial_studies())
             if {entry.sop_uid for manifest in manifests.kept(uid) for entry in manifest.entries}
-            - {entry.sop_uid for entry in archive.study_entries(uid)}
+            - {entry.sop_uid for entry in self._context.archive.study_entries(uid)}
         }
 
     async def _keep(self, *, is_complete: bool) -> None:
@@ -436,11 +435,10 @@ class Prefetcher(Component):
 
         Other studies are evicted from the cache to make space for it, but prefetched ones are not.
         """
-        archive = self._context.archive
         config = self._context.config.config
-        free = await self._context.executor.read(archive.free_bytes)
+        free = await self._context.executor.read(self._context.archive.free_bytes)
         taken = sum(size for uid, size in self._stored.sizes.items() if uid != study_uid)
-        on_disk = free - archive.keep_free_bytes - LOW_DISK_BYTES
+        on_disk = free - self._context.archive.keep_free_bytes - LOW_DISK_BYTES
         return min(config.copies_cache_gib * GIB - taken, on_disk)
 
 

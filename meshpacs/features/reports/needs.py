@@ -68,12 +68,11 @@ class ReportNeeds(Component):
 
     async def _follow_requests(self) -> None:
         """Let imported studies with an order or a question wait, even after that has expired."""
-        executor = self._context.executor
         archive = self._context.archive
-        if archive.is_missing or not await executor.read(archive.unread.has_imported):
+        if archive.is_missing or not await self._context.executor.read(archive.unread.has_imported):
             return
         self._is_quick = False
         asked = [(uid, "", "") for uid in self.asked_about()]
         if requests := [*asked, *await self._orders.numbers()]:
-            await executor.write(archive.unread.note_requests, requests)
+            await self._context.executor.write(archive.unread.note_requests, requests)
         self._is_quick = len(requests) <= FEW_REQUESTS

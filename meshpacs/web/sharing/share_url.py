@@ -68,17 +68,16 @@ def link_address(node: WholeNode, wanted: str = "", seen_at: str = "") -> LinkAd
 
 def _page_address(node: WholeNode, seen_at: str) -> str:
     """The page's HTTPS address for other hosts, which browsers need to open links; or ""."""
-    home = node.context.home
     public = node.context.config.config.web_public_url
     for url in (public, seen_at):
         parts = urlsplit(url)
         if parts.scheme == "https" and parts.hostname and not is_loopback(parts.hostname):
             return url.rstrip("/")
-    listening = str((home.running() or {}).get("web", ""))
+    listening = str((node.context.home.running() or {}).get("web", ""))
     if not listening:
         return ""
     host, port = parse_address(listening)
-    if is_loopback(host) or (credentials := read_credentials(home)) is None:
+    if is_loopback(host) or (credentials := read_credentials(node.context.home)) is None:
         return ""
     certified = [host for host in hosts_of(credentials.own) if not is_loopback(host)]
     if is_wildcard(host) or host not in certified:

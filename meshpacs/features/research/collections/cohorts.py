@@ -144,9 +144,8 @@ class Cohorts(Component):
         """Whether a clinic has erased or restricted part of an original, or its patient changed."""
         if not self._erasures(original.study_uid) <= original.notes:
             return True
-        archive = self._context.archive
         uid = original.study_uid
-        if (study := archive.study_patients([uid]).get(uid)) is None:
+        if (study := self._context.archive.study_patients([uid]).get(uid)) is None:
             return False
         patients = [patient_in(record) for record in study.records]
         if _patient_digest(key, patients) == original.patient:
@@ -155,7 +154,7 @@ class Cohorts(Component):
         # stored digest may have either form. Only a correction can name another issuer.
         own = self._context.config.config.issuer
         is_own = {patient.issuer for patient in patients} <= {"", own}
-        if not is_own and archive.correction(uid):
+        if not is_own and self._context.archive.correction(uid):
             return True
         issuers = ("", own) if is_own else ("",)
         forms = ({replace(patient, issuer=issuer) for patient in patients} for issuer in issuers)

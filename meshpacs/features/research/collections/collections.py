@@ -148,13 +148,12 @@ class Collections(Registry):
         return collection
 
     def _clinic(self, name: str) -> NodeId:
-        context = self._context
         names = self._context.names()
         clinics = [
-            n for n, member in context.roster.members().items() if member.role is Role.MEMBER
+            n for n, member in self._context.roster.members().items() if member.role is Role.MEMBER
         ]
         for node in clinics:
-            if context.is_listed(node, [name]) or names[node] == name:
+            if self._context.is_listed(node, [name]) or names[node] == name:
                 return node
         listed = ", ".join(sorted(names[node] for node in clinics))
         raise LocalFault("No clinic is called {name}.", "The clinics are: {listed}.").format(

@@ -121,7 +121,6 @@ class SentStudies(Component):
         A reader counts while it has studies of the collection from this source, or can get them.
         The notes tell a successor which readers there are.
         """
-        node = self._context.node
         offers = collection.state.offers.values()
         if not offers:  # even if they were lost, so no note is ended
             return
@@ -131,12 +130,12 @@ class SentStudies(Component):
                 rows = await self.of(collection)
                 readers.update(reader for _, reader, is_gone in rows if not is_gone)
             else:
-                readers.update({*collection.definition.readers} - {node})
+                readers.update({*collection.definition.readers} - {self._context.node})
         name = hashlib.sha256(collection.id.encode()).digest()[:8]
         own = [
             signed
             for signed in self._notes()
-            if (signed.note.by, signed.note.sealed) == (node, name)
+            if (signed.note.by, signed.note.sealed) == (self._context.node, name)
         ]
         for reader in sorted(readers.difference(signed.note.about for signed in own)):
             await self._store.write(Act.RELEASED, Digest(reader), sealed=name)

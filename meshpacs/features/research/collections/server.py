@@ -132,7 +132,6 @@ class CollectionServer:
     async def _state(
         self, collection: Collection, peer: NodeId, message: OpenCollection
     ) -> CollectionState:
-        context = self._context
         state = collection.state
         definition = collection.definition
         if message.news:
@@ -140,7 +139,7 @@ class CollectionServer:
         if not collection.is_source:
             return CollectionState(CollectionStatus.OPEN)
         if peer not in definition.readers:
-            is_clinic = peer in context.other_archives()
+            is_clinic = peer in self._context.other_archives()
             key = self._sources.own_key(collection) if is_clinic else b""
             await collection.save()
             return CollectionState(STATUSES[state.decision], key=key)
@@ -157,7 +156,7 @@ class CollectionServer:
         async with collection.changing:  # a release is sent once it is durable
             if message.base is None:
                 await self._sources.signer.restate(collection)
-            own = collection.releases.get(context.node)
+            own = collection.releases.get(self._context.node)
         answer = CollectionState(STATUSES[state.decision], state.reason)
         if own is None or own.release.number == state.issued.get(message.applied.hex()):
             return answer

@@ -75,12 +75,11 @@ class Signer(Component):
                 await self._issue(collection, read_release(self._sign(own.release)))
 
     def _release(self, collection: Collection, added: Iterable[OfferedStudy] = ()) -> Release:
-        context = self._context
         new = {study.study_uid: Offer(study, None) for study in added}
         offers = sorted((collection.state.offers | new).items())
         return Release(
-            collection.id, next_number(collection), context.clock.wall(),
-            context.config.config.name,
+            collection.id, next_number(collection), self._context.clock.wall(),
+            self._context.config.config.name,
             tuple(offer.study for _, offer in offers if not offer.withdrawn),
             tuple(uid for uid, offer in offers if offer.withdrawn),
         )  # fmt: skip

@@ -347,12 +347,11 @@ class Reviews(Component):
     async def _reconcile(self, name: str, resolver: Resolver) -> None:
         review = self._review(name)
         read = self._context.executor.read
-        archive = self._context.archive
         studies = partial(review.do, _studies)
         uids = {*await studies()}
-        gone = {*await read(archive.absent_studies, uids)}
+        gone = {*await read(self._context.archive.absent_studies, uids)}
         for uid in uids.intersection(await resolver.decided(studies)) - gone:
-            here = {entry.root for entry in await read(archive.study_entries, uid)}
+            here = {entry.root for entry in await read(self._context.archive.study_entries, uid)}
             if not await review.do(partial(_inspected, uid)) <= here:
                 gone.add(uid)
         if gone and name.startswith(CASE_REVIEW):  # its draft is about that study

@@ -145,7 +145,6 @@ class PatientViews(Views):
 
     def _decided(self, person: Person) -> list[_Decided]:
         node = self._node
-        decisions = self._patients.links
 
         def shown(decision: PatientLink, other: Known, *, same: bool) -> _Decided:
             names = readable_names(other.patient_name) if isinstance(other, StudyPatient) else ()
@@ -155,10 +154,10 @@ class PatientViews(Views):
         rejections = {
             decision: other
             for patient in (person.patient, *person.linked)
-            for decision, _, other in decisions.rejections_of(patient)
+            for decision, _, other in self._patients.links.rejections_of(patient)
         }
         return [
-            *(shown(*link, same=True) for link in decisions.links_of(person.patient)),
+            *(shown(*link, same=True) for link in self._patients.links.links_of(person.patient)),
             *(shown(*rejection, same=False) for rejection in rejections.items()),
         ]
 

@@ -81,7 +81,6 @@ class ToDoViews(Views):
 
     async def _study_rows(self, items: Items) -> dict[str, list[StudyRow]]:
         """For each study that a shown item names, one row for each of its patients."""
-        node = self._node
         names = self._node.names()
         uids = {
             *items.mixed[:SHOWN],
@@ -91,8 +90,8 @@ class ToDoViews(Views):
         }
         rows = {}
         for uid in uids:
-            matches = await studies_with(node, STUDY_INSTANCE_UID, uid)
-            rows[uid] = [study_row(node, match, names) for match in matches]
+            matches = await studies_with(self._node, STUDY_INSTANCE_UID, uid)
+            rows[uid] = [study_row(self._node, match, names) for match in matches]
         return rows
 
     @post("/todo/rejections/{note}", UserRole.ADMINISTRATOR)

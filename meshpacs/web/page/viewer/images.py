@@ -150,16 +150,15 @@ class Images(Views):
 
         `withdrawn` says that images may be gone because of a decision, and not only out of reach.
         """
-        node = self._node
         study = check_uid(request.path_params["study"])
-        revision = node.revision.now()
+        revision = self._node.revision.now()
         found = await self._find_study(study)
         limits = found.report and found.report.limits
         document = {
             "count": _count(found),
             "patient": patient_digest(found.matches),
             "missing": self._missing(found),
-            "withdrawn": node.erasures.is_erased(study) or bool(limits and limits.blocked_by),
+            "withdrawn": self._node.erasures.is_erased(study) or bool(limits and limits.blocked_by),
             "revision": revision,
             "awaited": await awaited(self._node, study),
         }

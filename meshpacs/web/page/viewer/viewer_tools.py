@@ -104,12 +104,11 @@ class ViewerTools(Views):
 
         With `check` in the query, it only refuses what it would not erase.
         """
-        node = self._node
         study_uid = check_uid(request.path_params["study"])
         series = check_uid(request.path_params["series"])
         keys = (STUDY_INSTANCE_UID, (study_uid,)), (SERIES_INSTANCE_UID, (series,))
         query = Query(Level.SERIES, keys, tuple(sorted(map(tag_of, MAKER))))
-        found = (await node.finder.find_quickly(query, local_only=True)).matches
+        found = (await self._node.finder.find_quickly(query, local_only=True)).matches
         makers = {
             tuple(stripped_text(match.record, tag_of(name)) for name in MAKER) for match in found
         }
@@ -118,7 +117,7 @@ class ViewerTools(Views):
                 "This is neither an attachment nor a saved measurement of this clinic.",
                 "An administrator of the clinic that owns it can erase it.",
             )
-        view = await node.erasures.erase(
+        view = await self._node.erasures.erase(
             study_uid,
             EraseReason.FAULTY,
             series=[series],

@@ -313,9 +313,8 @@ class ScheduledViews(Views):
 
     @post("/scheduled/{entry}/cancel", UserRole.STAFF)
     async def cancel(self, request: Request) -> Response:
-        home = self._node.context.home
         name = request.path_params["entry"]
-        entry = await trio.to_thread.run_sync(cancel_entry, home, name)
+        entry = await trio.to_thread.run_sync(cancel_entry, self._node.context.home, name)
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
 
     async def _form(
