@@ -172,7 +172,8 @@ def seal_answer(
     compression = None
     if compressed and SIZES[1] < len(packed) <= LEAF_BYTES:
         codec, data = compress(packed)
-        compression, packed = (int(codec), len(packed)), bytes(data)
+        compression = (int(codec), len(packed))
+        packed = bytes(data)
     answer = pack(Answer(done, crypto.sign(DONE_CONTEXT, done), packed, compression))
     return tuple(crypto.seal(reply_key, plain) for plain in cut(responder, answer))
 

@@ -11,7 +11,7 @@ CLOCK_SLACK_S = 300
 
 
 class SeenQueries:
-    """The ids of the last queries, each with the largest TTL of its copies.
+    """The ids of the last queries, each with the largest TTL with which it has arrived.
 
     A repeat does not make an id stay longer. If it did, two peers that send a query back and forth
     could keep it remembered without end.
@@ -27,13 +27,15 @@ class SeenQueries:
         return self._largest_ttls.get(query_id)
 
     def add(self, query_id: QueryId, ttl: int) -> None:
-        """Remember an accepted copy of a query. Its TTL exceeds that of all earlier copies."""
+        """Remember the query of an accepted Ask, whose TTL exceeds that of all earlier ones."""
         self._largest_ttls[query_id] = ttl
         if len(self._largest_ttls) > self._limit:
             self._largest_ttls.popitem(last=False)
 
 
 class _Window(Mutable):
+    """A sliding window over the counters that a member has used since it started."""
+
     boot: int
     highest: int
     bits: int
@@ -59,7 +61,10 @@ class ReplayFilter:
         if boot < window.boot:
             return window.boot > now_s + CLOCK_SLACK_S
         age = window.highest - counter
-        return age < 0 or (age < REPLAY_WINDOW and not window.bits >> age & 1)
+        if age < 0:
+            return True
+        # A counter that has left the window may have been used, so it counts as a replay.
+        return age < REPLAY_WINDOW and not (window.bits >> age) & 1
 
     def add(self, node: NodeId, boot: int, counter: int) -> bool:
         """Remember a fresh boot number and counter; True if the boot number has changed."""

@@ -1,10 +1,10 @@
-"""Forwards copies of queries, and returns answers and exactly one Closed for each copy.
+"""Forwards each accepted Ask, and returns the answers and exactly one Closed for it.
 
-A *wave* begins when a node accepts a copy of a query. It has a parent, which is the neighbour that
-sent the copy (none at the origin), and children, which are the copies sent on. It closes once, when
-all children have closed and this node's own answer, if the wave returns one, was sent.
+A *wave* begins when a node accepts an Ask. It has a parent, which is the neighbour that sent the
+Ask (none at the origin), and children or *branches*, which are the Asks sent on. It closes once,
+when all children have closed and this node's own answer, if the wave returns one, was sent.
 
-A copy with a larger remaining TTL than all before it opens a second wave with its own parent. Waves
+An Ask with a larger remaining TTL than all before it opens a second wave with its own parent. Waves
 are never merged, because one shared counter deadlocks where two waves wait for each other (PROTOCOL
 4.3, 4.4).
 
@@ -38,7 +38,7 @@ MOST_RECEIPTS = 1024
 
 
 class Wave(Mutable):
-    """One accepted copy of one query."""
+    """The forwarding of one accepted Ask."""
 
     query_id: QueryId
     body: AskBody
@@ -48,7 +48,7 @@ class Wave(Mutable):
     answering: bool
     """Whether this wave has yet to return this node's own answer."""
     children: dict[int, NodeId] = field(default_factory=dict)
-    """The copies that were forwarded and have not closed: the neighbour for each token."""
+    """The Asks that were forwarded and have not closed: the neighbour for each token."""
     unreached: dict[NodeId, None] = field(default_factory=dict)
     """Members whose branches failed here or downstream, at most as many as Closed can list."""
     credit_bytes: int = RELAY_CREDIT_BYTES
@@ -59,12 +59,12 @@ class Wave(Mutable):
 
 
 class _Branches(Mutable):
-    """The copies that were sent to one neighbour and have not closed."""
+    """The Asks that were sent to one neighbour and have not closed."""
 
     unacknowledged: dict[int, Micros] = field(default_factory=dict)
-    """When each copy without a Got was sent, by token, the oldest first."""
+    """When each Ask without a Got was sent, by token, the oldest first."""
     open: dict[int, int] = field(default_factory=dict)
-    """The number of the wave that sent each open copy, by token."""
+    """The id of the wave that sent each open Ask, by token."""
 
 
 class Flood:
@@ -102,21 +102,21 @@ class Flood:
 
     @property
     def branches(self) -> int:
-        """Number of forwarded copies that have not closed."""
+        """Number of forwarded Asks that have not closed."""
         return sum(len(branches.open) for branches in self._branches.values())
 
     def new_token(self) -> int:
-        """Return a number that this node has not used for a copy, recall or wave before."""
+        """Return a number that this node has not used for an Ask, recall or wave before."""
         self._last_token += 1
         return self._last_token
 
     def is_busy(self, peer: NodeId) -> bool:
-        """Whether a copy of a query that went to or came from this neighbour is still open."""
+        """Whether an Ask that went to or came from this neighbour is still open."""
         has_branches = peer in self._branches and self._branches[peer].open
         return bool(has_branches) or any(parent == peer for parent, _ in self._by_parent)
 
     def in_use(self, peer: NodeId, token: int) -> bool:
-        """Whether a copy that this neighbour sent with this token is still open."""
+        """Whether an Ask that this neighbour sent with this token is still open."""
         return (peer, token) in self._by_parent
 
     # ------------------------------------------------------------ forwarding
@@ -131,37 +131,46 @@ class Flood:
         *,
         answering: bool,
     ) -> tuple[int, list[Effect]]:
-        """Open a wave for a copy of a query, forward the copy, and return the wave's number.
+        """Open a wave for an Ask, and forward the Ask. Return the wave's id and the effects.
 
         For this node's own query, `ask` has hops 0 and token 0.
         """
-        number = self.new_token()
-        deadline, has_ttl = now + ask.remaining_ms * MILLISECOND, body.ttl0 > 0
+        wave_id = self.new_token()
+        deadline = now + ask.remaining_ms * MILLISECOND
+        has_ttl = body.ttl0 > 0
         wave = Wave(query_id, body, parent, ask.token, deadline, answering, again=bool(ask.again))
         pruned = () if wave.again else self.pruning.pruned(body)
-        self._waves[number] = wave
-        self._by_query.setdefault(query_id, []).append(number)
+        self._waves[wave_id] = wave
+        self._by_query.setdefault(query_id, []).append(wave_id)
         if parent is not None:
-            self._by_parent[parent, ask.token] = number
-        self.deadlines.set(number, wave.deadline)
+            self._by_parent[parent, ask.token] = wave_id
+        self.deadlines.set(wave_id, wave.deadline)
+
         effects: list[Effect] = []
         if not has_ttl or ask.ttl > 0:
             for neighbour in self._neighbours.all():
                 if neighbour.node == parent or neighbour.node in pruned:
                     continue
                 if neighbour.carries:
-                    effects += self._forward(number, wave, ask, neighbour, now, has_ttl=has_ttl)
+                    effects += self._forward(wave_id, wave, ask, neighbour, now, has_ttl=has_ttl)
                 elif neighbour.awaits_roster:
+                    # It may not get Asks yet. Listing it makes the origin ask it directly.
                     self._add_unreached(wave, neighbour.node)
-        children, left_out = tuple(wave.children.values()), len(pruned) - (parent in pruned)
-        step = AcceptedAsk(parent, ask.hops, ask.ttl, children, wave.unreached, left_out)
-        self.traces.add(query_id, body.origin, step, now, has_ttl=has_ttl)
-        return number, effects + self._end_if_done(number, wave)
+
+        children = tuple(wave.children.values())
+        saved_asks = len(pruned)
+        if parent in pruned:  # the parent would not have got the Ask anyway
+            saved_asks -= 1
+        accepted = AcceptedAsk(parent, ask.hops, ask.ttl, children, wave.unreached, saved_asks)
+        self.traces.add(query_id, body.origin, accepted, now, has_ttl=has_ttl)
+        return wave_id, effects + self._end_if_done(wave_id, wave)
 
     def _forward(
-        self, number: int, wave: Wave, ask: Ask, to: Neighbour, now: Micros, *, has_ttl: bool
+        self, wave_id: int, wave: Wave, ask: Ask, to: Neighbour, now: Micros, *, has_ttl: bool
     ) -> list[Effect]:
+        """Open a branch to one neighbour, unless it is silent or could not answer in time."""
         peer = to.node
+        # The child gets less time, so that its Closed is back before this wave's deadline.
         remaining_ms = ask.remaining_ms - (to.rtt_us + self._settings.hop_us) // MILLISECOND
         if self._failure_detector.silent(peer) or remaining_ms <= 0:
             self._add_unreached(wave, peer)
@@ -171,30 +180,30 @@ class Flood:
         branches = self._branches.get(peer)
         if branches is None:
             branches = self._branches[peer] = _Branches()
-        branches.open[token] = number
+        branches.open[token] = wave_id
         branches.unacknowledged[token] = now
         if peer not in self.checks:
             self.checks.set(peer, now + self._neighbours.ack_timeout_us(peer))
         ttl = ask.ttl - 1 if has_ttl else 0
-        copy = Ask(token, ttl, ask.hops + 1, remaining_ms, ask.body, ask.signature, ask.again)
-        return [Send(peer, copy)]
+        child = Ask(token, ttl, ask.hops + 1, remaining_ms, ask.body, ask.signature, ask.again)
+        return [Send(peer, child)]
 
-    # ------------------------------------------------------------ messages about a copy
+    # ------------------------------------------------------------ messages about an Ask
 
     def wave_of(self, peer: NodeId, token: int) -> Wave | None:
-        """Return the open wave that sent a copy with this token to this neighbour."""
+        """Return the open wave that sent an Ask with this token to this neighbour."""
         branches = self._branches.get(peer)
-        number = branches.open.get(token) if branches else None
-        return None if number is None else self._waves[number]
+        wave_id = branches.open.get(token) if branches else None
+        return None if wave_id is None else self._waves[wave_id]
 
     def on_got(self, peer: NodeId, got: Got, now: Micros) -> bool:
-        """Handle a neighbour's Got; False if no copy with this token was in flight."""
+        """Handle a neighbour's Got; False if no Ask with this token was in flight."""
         branches = self._branches.get(peer)
-        sent = branches.unacknowledged.pop(got.token, None) if branches else None
+        sent_us = branches.unacknowledged.pop(got.token, None) if branches else None
         neighbour = self._neighbours.get(peer)
-        if branches is None or sent is None or neighbour is None:
+        if branches is None or sent_us is None or neighbour is None:
             return False
-        neighbour.add_round_trip(now - sent)
+        neighbour.add_round_trip(now - sent_us)
         wave = self._waves[branches.open[got.token]]
         if wave.body.pruned and not wave.again:
             self.pruning.on_got(wave.body.origin, peer, prune=got.prune)
@@ -215,33 +224,35 @@ class Flood:
         self, peer: NodeId, token: int, receipts: Sequence[bytes], now: Micros
     ) -> list[Effect]:
         """Keep the receipts of an open branch for the parent of its wave."""
-        number = self._branches[peer].open[token]
-        wave = self._waves[number]
+        wave_id = self._branches[peer].open[token]
+        wave = self._waves[wave_id]
         wave.credit_bytes -= len(receipts) * RECEIPT_BYTES
         if wave.credit_bytes < 0:
             self._add_unreached(wave, peer)
             return []
-        return self._keep(number, wave, receipts, now)
+        return self._add_receipts(wave_id, wave, receipts, now)
 
-    def _keep(
-        self, number: int, wave: Wave, receipts: Sequence[bytes], now: Micros
+    def _add_receipts(
+        self, wave_id: int, wave: Wave, receipts: Sequence[bytes], now: Micros
     ) -> list[Effect]:
+        """Collect receipts until they fill a message, their timer expires or the wave closes."""
         wave.receipts += (receipt for receipt in receipts if len(receipt) == RECEIPT_BYTES)
         if len(wave.receipts) >= MOST_RECEIPTS:
-            return self.return_receipts(number)
-        if wave.receipts and wave.children and number not in self.receipts_due:
-            self.receipts_due.set(number, now + self._settings.receipts_us)
+            return self.return_receipts(wave_id)
+        if wave.receipts and wave.children and wave_id not in self.receipts_due:
+            self.receipts_due.set(wave_id, now + self._settings.receipts_us)
         return []
 
-    def return_receipts(self, number: int) -> list[Effect]:
+    def return_receipts(self, wave_id: int) -> list[Effect]:
         """Send the receipts of an open wave, so that a slow member does not delay the others."""
-        wave = self._waves[number]
+        wave = self._waves[wave_id]
         assert wave.parent is not None
-        self.receipts_due.clear(number)
-        receipts, wave.receipts = tuple(wave.receipts), []
+        self.receipts_due.clear(wave_id)
+        receipts = tuple(wave.receipts)
+        wave.receipts = []
         return [
-            Send(wave.parent, Receipts(wave.parent_token, receipts[at : at + MOST_RECEIPTS]))
-            for at in range(0, len(receipts), MOST_RECEIPTS)
+            Send(wave.parent, Receipts(wave.parent_token, receipts[start : start + MOST_RECEIPTS]))
+            for start in range(0, len(receipts), MOST_RECEIPTS)
         ]
 
     def on_closed(self, peer: NodeId, message: Closed) -> list[Effect] | None:
@@ -258,54 +269,54 @@ class Flood:
             self._add_unreached(wave, node)
         return self._close_branch(peer, message.token)
 
-    def on_answered(self, number: int, receipts: Sequence[bytes], now: Micros) -> list[Effect]:
+    def on_answered(self, wave_id: int, receipts: Sequence[bytes], now: Micros) -> list[Effect]:
         """Record that this wave has returned this node's answer, as parts or as `receipts`."""
-        wave = self._waves.get(number)
+        wave = self._waves.get(wave_id)
         if wave is None:
             return []
         wave.answering = False
-        return self._keep(number, wave, receipts, now) + self._end_if_done(number, wave)
+        return self._add_receipts(wave_id, wave, receipts, now) + self._end_if_done(wave_id, wave)
 
     def cancel(self, query_id: QueryId, parent: NodeId | None) -> list[Effect]:
         """Forget the waves of a cancelled query that came from `parent`, and forward the Cancel."""
         receivers: dict[NodeId, None] = {}
-        for number in list(self._by_query.get(query_id, ())):
-            wave = self._waves[number]
+        for wave_id in list(self._by_query.get(query_id, ())):
+            wave = self._waves[wave_id]
             if wave.parent == parent:
                 receivers.update(dict.fromkeys(wave.children.values()))
-                self._forget(number, wave)
-        # Cancel names the query, not the copy, so it would also end what another wave waits for.
-        for number in self._by_query.get(query_id, ()):
-            for peer in self._waves[number].children.values():
+                self._forget(wave_id, wave)
+        # Cancel names the query, not the Ask, so it would also end what another wave waits for.
+        for wave_id in self._by_query.get(query_id, ()):
+            for peer in self._waves[wave_id].children.values():
                 receivers.pop(peer, None)
         return [Send(peer, Cancel(query_id)) for peer in receivers]
 
     def forget_query(self, query_id: QueryId) -> None:
         """Forget this node's own query without a message; late answers are ignored.
 
-        Copies of it that return are repeats, so none of its waves has a parent.
+        Its Asks that come back are duplicates, so none of its waves has a parent.
         """
-        for number in list(self._by_query.get(query_id, ())):
-            self._forget(number, self._waves[number])
+        for wave_id in list(self._by_query.get(query_id, ())):
+            self._forget(wave_id, self._waves[wave_id])
 
     # ------------------------------------------------------------ failures
 
     def on_link_lost(self, peer: NodeId) -> list[Effect]:
         """Close the branches of an ended link, and forget the waves that came over it."""
-        effects = self._fail(peer)
+        effects = self._fail_branches(peer)
         self._branches.pop(peer, None)
-        for (parent, _), number in list(self._by_parent.items()):
+        for (parent, _), wave_id in list(self._by_parent.items()):
             if parent == peer:
-                self._forget(number, self._waves[number])
+                self._forget(wave_id, self._waves[wave_id])
         return effects + self.pruning.on_link_lost(peer)
 
-    def _fail(self, peer: NodeId) -> list[Effect]:
+    def _fail_branches(self, peer: NodeId) -> list[Effect]:
         """Close every branch of this neighbour as unreached."""
         self.checks.clear(peer)
         effects: list[Effect] = []
         branches = self._branches.get(peer)
-        for token, number in list(branches.open.items()) if branches else ():
-            self._add_unreached(self._waves[number], peer)
+        for token, wave_id in list(branches.open.items()) if branches else ():
+            self._add_unreached(self._waves[wave_id], peer)
             effects += self._close_branch(peer, token)
         return effects
 
@@ -322,29 +333,33 @@ class Flood:
             return []
         timeout = self._neighbours.ack_timeout_us(peer)
         if branches.unacknowledged:
+            # A Got is outstanding. The oldest Ask times out first.
             due = next(iter(branches.unacknowledged.values())) + timeout
         elif neighbour.pinged_us is not None and neighbour.heard_us < neighbour.pinged_us:
+            # A Pong is outstanding.
             due = neighbour.pinged_us + timeout
         elif neighbour.heard_us + timeout > now:
+            # Nothing is outstanding, and the neighbour was heard recently.
             self.checks.set(peer, neighbour.heard_us + timeout)
             return []
         else:
+            # The neighbour has gone quiet.
             self.checks.set(peer, now + timeout)
             return self._neighbours.ping(peer, now)
         if due > now:
             self.checks.set(peer, due)
             return []
         self._failure_detector.missed(peer)
-        return self._fail(peer)
+        return self._fail_branches(peer)
 
-    def on_deadline(self, number: int) -> list[Effect]:
+    def on_deadline(self, wave_id: int) -> list[Effect]:
         """Close a wave at its deadline, and list the members that have not answered."""
-        wave = self._waves[number]
+        wave = self._waves[wave_id]
         if wave.answering:
             self._add_unreached(wave, self._node)
         for peer in wave.children.values():
             self._add_unreached(wave, peer)
-        return self._end(number, wave)
+        return self._end(wave_id, wave)
 
     # ------------------------------------------------------------ closing
 
@@ -355,34 +370,35 @@ class Flood:
     def _close_branch(self, peer: NodeId, token: int) -> list[Effect]:
         branches = self._branches[peer]
         branches.unacknowledged.pop(token, None)
-        number = branches.open.pop(token)
-        wave = self._waves[number]
+        wave_id = branches.open.pop(token)
+        wave = self._waves[wave_id]
         del wave.children[token]
-        return self._end_if_done(number, wave)
+        return self._end_if_done(wave_id, wave)
 
-    def _end_if_done(self, number: int, wave: Wave) -> list[Effect]:
-        return [] if wave.children or wave.answering else self._end(number, wave)
+    def _end_if_done(self, wave_id: int, wave: Wave) -> list[Effect]:
+        return [] if wave.children or wave.answering else self._end(wave_id, wave)
 
-    def _end(self, number: int, wave: Wave) -> list[Effect]:
-        self._forget(number, wave)
+    def _end(self, wave_id: int, wave: Wave) -> list[Effect]:
+        """Report the end of a wave: to its parent or, at the origin, to the engine."""
+        self._forget(wave_id, wave)
         if wave.parent is None:
             self.ended.append(wave)
             return []
         closed = Closed(wave.parent_token, tuple(wave.unreached), tuple(wave.receipts))
         return [Send(wave.parent, closed)]
 
-    def _forget(self, number: int, wave: Wave) -> None:
+    def _forget(self, wave_id: int, wave: Wave) -> None:
         for token, peer in wave.children.items():
             branches = self._branches[peer]
             branches.unacknowledged.pop(token, None)
             del branches.open[token]
         wave.children.clear()
-        del self._waves[number]
-        self.deadlines.clear(number)
-        self.receipts_due.clear(number)
+        del self._waves[wave_id]
+        self.deadlines.clear(wave_id)
+        self.receipts_due.clear(wave_id)
         if wave.parent is not None:
             del self._by_parent[wave.parent, wave.parent_token]
-        numbers = self._by_query[wave.query_id]
-        numbers.remove(number)
-        if not numbers:
+        wave_ids = self._by_query[wave.query_id]
+        wave_ids.remove(wave_id)
+        if not wave_ids:
             del self._by_query[wave.query_id]

@@ -58,12 +58,12 @@ class Hello(Message, tag=1):
 
 
 class Ask(Message, tag=2):
-    """One copy of a query (PROTOCOL 4)."""
+    """A query on one link (PROTOCOL 4)."""
 
     token: int
-    """Identifies this copy on this link in Got, Part and Closed; chosen by the sender."""
+    """Identifies this Ask on this link in Got, Part and Closed; chosen by the sender."""
     ttl: int
-    """Hops that this copy can still travel after the receiver; 0 in a query to all members."""
+    """Hops that this Ask can still travel after the receiver; 0 in a query to all members."""
     hops: int
     """Number of links from the origin to the receiver, at least 1."""
     remaining_ms: int
@@ -76,11 +76,11 @@ class Ask(Message, tag=2):
 
     @property
     def reach(self) -> int:
-        """How far the copy can travel.
+        """How far the Ask can travel.
 
         It is a duplicate unless it can go further than all before.
         """
-        return self.ttl or int(bool(self.again))
+        return self.ttl or (1 if self.again else 0)
 
 
 class Recall(Message, tag=3):
@@ -133,10 +133,10 @@ class Trace(Message, tag=171):
     """Answers `AskTrace`."""
 
     parents: tuple[NodeId, ...]
-    """The senders of the accepted copies, in the order of arrival."""
+    """The senders of the accepted Asks, in the order of arrival."""
     neighbours: tuple[NodeId, ...]
     duplicates: tuple[NodeId, ...] | None = None
-    """The senders of the dropped copies; None if unknown, as from a release before 0.8.0."""
+    """The senders of the dropped Asks; None if unknown, as from a release before 0.8.0."""
 
 
 class Graft(Message, tag=139):

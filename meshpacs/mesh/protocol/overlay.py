@@ -89,8 +89,10 @@ class Overlay:
             chosen = self._candidates(filter(self._is_useful, sorted(self._member_list.members)))
         else:
             if not self.shuffles:
+                # The time is random, so that the members do not all shuffle at once.
                 pause_s = self._draws.below("overlay/shuffle", self._settings.shuffle_us // SECOND)
                 self.shuffles.set("next", now + self._settings.shuffle_us // 2 + pause_s * SECOND)
+            # Each step counts the dials of the steps before it.
             dials = self._dial(self._candidates(self._up_to_successor()), now)
             dials += self._dial(self._choose(), now)
             dials += self._dial(self._choose_calls(), now)
@@ -122,16 +124,19 @@ class Overlay:
         A node that can be dialled skips members with relays. Their own successors connect them, and
         so no full or older relay breaks the ring.
         """
-        members, own = self._newest(), self._member_list.node
-        if self._ring[0] is not members:
+        members = self._newest()
+        cached_for, ring = self._ring
+        if cached_for is not members:
             relays = self._usable_relays()
             ids = sorted(
                 node
                 for node, member in members.items()
                 if member.answers and (not member.relays or relays.intersection(member.relays))
             )
-            self._ring = members, [n for n in ids if n > own] + [n for n in ids if n < own]
-        return self._ring[1]
+            own_id = self._member_list.node
+            ring = [node for node in ids if node > own_id] + [node for node in ids if node < own_id]
+            self._ring = members, ring
+        return ring
 
     def _usable_relays(self) -> set[NodeId]:
         """The members through which this node would call a control link."""
@@ -140,19 +145,25 @@ class Overlay:
         return {node for node, member in self._newest().items() if member.relays_control_links}
 
     def _up_to_successor(self) -> Iterator[NodeId]:
-        """The next members of the ring, up to the first that has not failed or been slow."""
-        own = self._newest().get(self._member_list.node)
-        if own is None or (own.relays and not own.answers):
-            return
+        """Yield the next members of the ring, up to the first that is linked or worth waiting for.
+
+        That one is the successor. Those before it seem offline, and are yielded to be retried.
+        """
+        own_record = self._newest().get(self._member_list.node)
+        if own_record is None or (own_record.relays and not own_record.answers):
+            return  # this node needs no successor
         for node in self._in_ring()[:MOST_SKIPPED]:
             yield node
+            if node in self._neighbours:
+                return
+            has_failed = node in self._pauses
+            # The timer runs until a dial counts as slow, and for a pause after a refused link.
+            is_awaited = node in self.slow_dials
             if node in self._dialling:
-                is_skipped = node in self._pauses or node not in self.slow_dials
-            else:  # after a refused link the next dial waits
-                is_skipped = node not in self.slow_dials and (
-                    node in self._pauses or node in self.redials
-                )
-            if node in self._neighbours or not is_skipped:
+                is_skipped = has_failed or not is_awaited
+            else:
+                is_skipped = not is_awaited and (has_failed or node in self.redials)
+            if not is_skipped:
                 return
 
     def _unrelayed(self) -> list[Neighbour]:
@@ -180,6 +191,7 @@ class Overlay:
         )
 
     def _candidates(self, members: Iterable[NodeId]) -> list[NodeId]:
+        """Those of these members that may be dialled now."""
         return [
             node
             for node in members
@@ -198,6 +210,7 @@ class Overlay:
         """
         missing = self._missing()
         if missing <= 0:
+            # There are enough neighbours. Only members that are still retried keep their back-off.
             self._failures = self._refusals = 0
             retried = [node for node in self._up_to_successor() if node in self._pauses]
             retried += filter(self._is_relayed, self._pauses)
@@ -219,10 +232,10 @@ class Overlay:
         """
         if not self._calls:
             return []
-        likely = [neighbour.node for neighbour in self._neighbours.all()]
-        likely += (node for node in self._dialling if self._is_promising(node))
+        likely_neighbours = [neighbour.node for neighbour in self._neighbours.all()]
+        likely_neighbours += (node for node in self._dialling if self._is_promising(node))
         room = self._settings.relayed_neighbours - len(self._called()) - len(self._calling())
-        wanted = min(self._lacking(likely), room)
+        wanted = min(self._lacking(likely_neighbours), room)
         if wanted <= 0:
             return []
         return self._pick_several(filter(self._relays_of, self._in_ring()), wanted)
@@ -279,6 +292,7 @@ class Overlay:
             return None
         ring = [node for node in self._in_ring() if node in self._neighbours or node == peer]
         dialled = (neighbour.node for neighbour in self._unrelayed() if neighbour.outbound)
+        # The first and the last of `ring` are this node's successor and predecessor.
         spare = [node for node in dialled if node not in ring[:1] + ring[-1:] and not is_busy(node)]
         return self._pick(spare) if spare else None
 
@@ -332,7 +346,8 @@ class Overlay:
 
     def on_slow_dial(self, peer: NodeId) -> None:
         """Handle a slow dial: it continues, but other members are dialled meanwhile."""
-        self._failures += peer in self._dialling
+        if peer in self._dialling:
+            self._failures += 1
 
     def refuse(self, peer: NodeId, *, outbound: bool) -> list[Effect]:
         """Close a new link if this node has enough neighbours; no effects if it is accepted."""
@@ -356,10 +371,11 @@ class Overlay:
         neighbour = self._neighbours.get(peer)
         if neighbour is not None and neighbour.outbound and not neighbour.rtt_us:
             pause = (self._settings.redial_us << self._refusals) // 16
-            self._refusals += pause < self._settings.redial_most_us
+            if pause < self._settings.redial_most_us:
+                self._refusals += 1
             self.slow_dials.set(peer, now + min(pause, self._settings.redial_most_us))
             if not (self._fully_connected or self._settings.frozen_overlay):
-                # Or a successor that refuses links would be dialled every second.
+                # Otherwise a successor that refuses links would be dialled every second.
                 self.redials.set(peer, now + self._settings.redial_most_us)
 
     def on_unreachable(self, peer: NodeId, now: Micros) -> None:
@@ -377,9 +393,10 @@ class Overlay:
             return
         if self._settings.frozen_overlay and peer not in self._settings.frozen_neighbours:
             return
-        last = self._pauses.get(peer, self._settings.redial_us // 2)
-        most = self._settings.redial_most_us
-        pause = min(2 * last, most if self._neighbours else most // 2)
+        last_pause = self._pauses.get(peer, self._settings.redial_us // 2)
+        longest_pause = self._settings.redial_most_us
+        # The pause doubles up to a limit, which is lower for a node without any neighbour.
+        pause = min(2 * last_pause, longest_pause if self._neighbours else longest_pause // 2)
         self._pauses[peer] = pause
         wait = pause // 2 + self._draws.below("overlay/rest", pause // 2)
         self.redials.set(peer, now + wait)

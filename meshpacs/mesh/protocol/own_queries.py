@@ -1,6 +1,6 @@
 """Runs this node's own queries, from signing to the final report (PROTOCOL 4, 5.3, 5.4).
 
-A query has two phases. First its copies flood the mesh and answers return. When the flood has
+A query has two phases. First its Asks flood the mesh and answers return. When the flood has
 closed, or the deadline is near, the members without an answer are asked directly by `Recall`, so
 that one crashed or uncooperative forwarder does not hide the clinics behind it. Then the query ends
 with a report that names every member. Members that were silent before are not waited for.
@@ -141,7 +141,7 @@ class OwnQueries:
         """Begin without queries.
 
         `boot` must be higher than at any earlier start, so that no counter is used twice.
-        `new_token` is shared with the flood, because answers to its copies and to recalls arrive
+        `new_token` is shared with the flood, because answers to its Asks and to recalls arrive
         over the same links.
         """
         self._mesh = mesh
@@ -218,18 +218,18 @@ class OwnQueries:
         keys = self._crypto.reply_keys()
         body = pack(
             AskBody(
-                self._mesh,
-                self._member_list.node,
-                self._boot,
-                self._counter + 1,
-                self._wall_clock.at(now),
-                ttl,
-                budget_us // MILLISECOND,
-                self._member_list.head,
-                0,
-                guarded(query),
-                keys[0],
-                pruned,
+                mesh=self._mesh,
+                origin=self._member_list.node,
+                boot=self._boot,
+                counter=self._counter + 1,
+                sent_at_us=self._wall_clock.at(now),
+                ttl0=ttl,
+                budget_ms=budget_us // MILLISECOND,
+                roster_head=self._member_list.head,
+                key_epoch=0,
+                query=guarded(query),
+                reply_key=keys[0],
+                pruned=pruned,
                 compressed=self._wants_compression(query) or None,
                 tree_of=tree_of,
                 repeated=True if cached and cached.by_holder else None,
@@ -240,27 +240,29 @@ class OwnQueries:
                 "The query has {n} bytes; at most {limit} can be sent.",
                 "Ask with fewer or shorter values.",
             ).format(n=len(body), limit=MAX_QUERY_BYTES)
+        # The query counts against the rate limit only now that it is known to be valid.
         self._count_query(now)
         self._counter += 1
         query_id = query_id_of(body)
         deadline = now + budget_us
-        own = self._open[query_id] = OwnQuery(
+        own_query = self._open[query_id] = OwnQuery(
             query_id,
             body,
-            self._crypto.sign(ASK_CONTEXT, body),
-            ttl,
-            now,
-            deadline,
-            AnswerReader(query_id, keys, self._crypto),
-            self._failure_detector.all_silent(),
-            pruned,
-            query.text is not None,
-            cached,
+            signature=self._crypto.sign(ASK_CONTEXT, body),
+            ttl=ttl,
+            asked_us=now,
+            deadline=deadline,
+            reader=AnswerReader(query_id, keys, self._crypto),
+            silent_before=self._failure_detector.all_silent(),
+            pruned=pruned,
+            has_text=query.text is not None,
+            cached=cached,
         )
         self.deadlines.set(query_id, deadline)
-        for_recalls = min(self._settings.recall_us, budget_us // 3)
-        self.flood_timeouts.set(query_id, deadline - for_recalls)
-        return own
+        # The end of the budget is reserved for recalls, in case the flood does not close.
+        recall_phase_us = min(self._settings.recall_us, budget_us // 3)
+        self.flood_timeouts.set(query_id, deadline - recall_phase_us)
+        return own_query
 
     def _wants_compression(self, query: Query) -> bool:
         """Whether holders are to compress their rows: those of instances and of sorted lists.
@@ -361,6 +363,7 @@ class OwnQueries:
             if not self._member_list.answers(node) or node in query.answers:
                 continue
             if not receipt.has_rows:
+                # The receipt is the whole answer.
                 query.answers[node] = answer = MemberAnswer(
                     node, receipt.status, 0, receipt.hops, now - query.asked_us, receipt.as_of_us,
                     skew_us=receipt.skew_us, lost=receipt.lost,
@@ -369,6 +372,7 @@ class OwnQueries:
             elif query.cached and (unchanged := query.cached.confirmed_by(receipt, query.query_id)):
                 effects += self._add_verified(query, unchanged, now)
             elif node not in query.holders:
+                # The member has new rows, so it is recalled before those that may have none.
                 query.holders[node] = None
                 if node not in query.recalls.values() and node not in query.waiting:
                     query.waiting.appendleft(node)
@@ -403,17 +407,24 @@ class OwnQueries:
         # If nothing failed, a member that did not answer is beyond the TTL.
         if not query.failed and query.ttl:
             return self._recall(query, now)
+
         silent: list[NodeId] = []
-        missed = False
+        lacks_answers = False
         for node in self._without_answer(query):
             if node in query.silent_before and self._failure_detector.silent(node):
+                # It is probably off, so the user does not wait for it.
                 silent.append(node)
             elif node != self._member_list.node and node not in query.holders:
                 query.waiting.append(node)
-                missed = True
-                query.missed += [] if query.failed else [node]
-        unsought = not self._sought.issuperset(silent)
-        if (query.failed and missed) or (failed and unsought) or len(query.holders) > MOST_HOLDERS:
+                lacks_answers = True
+                if not query.failed:
+                    query.missed.append(node)
+
+        # A failure may hide members that cannot be dialled, and only a second flood finds them.
+        # A silent member is worth one such flood, but not one for each query.
+        may_hide_members = query.failed and lacks_answers
+        may_hide_silent = failed and not self._sought.issuperset(silent)
+        if may_hide_members or may_hide_silent or len(query.holders) > MOST_HOLDERS:
             self._flood_again(query, now)
         return self._ping_silent(silent, now) + self._recall(query, now)
 
@@ -423,8 +434,8 @@ class OwnQueries:
             query.again = query.flooding_again = True
             remaining_ms = (query.deadline - now) // MILLISECOND
             again = self._crypto.sign(AGAIN_CONTEXT, query.body)
-            copy = Ask(0, 0, 0, remaining_ms, query.body, query.signature, again)
-            self.second_floods.append(copy)
+            ask = Ask(0, 0, 0, remaining_ms, query.body, query.signature, again)
+            self.second_floods.append(ask)
 
     def on_second_flood_closed(self, query: OwnQuery, now: Micros) -> list[Effect]:
         """Handle the end of the second flood: it brings no more answers."""
@@ -441,7 +452,8 @@ class OwnQueries:
         If the only path to such a member leads through one that drops its answers, nothing else
         would show that it is back. Neighbours have their keepalives.
         """
-        pause, effects = self._settings.keepalive_us, list[Effect]()
+        pause = self._settings.keepalive_us
+        effects: list[Effect] = []
         for node in silent:
             if len(effects) == MAX_RECALLS:
                 break
@@ -450,6 +462,7 @@ class OwnQueries:
         return effects
 
     def _recall(self, query: OwnQuery, now: Micros) -> list[Effect]:
+        """Recall waiting members, up to `MAX_RECALLS` at once. End the query if it is over."""
         effects: list[Effect] = []
         remaining_ms = (query.deadline - now) // MILLISECOND
         while query.waiting and len(query.recalls) < MAX_RECALLS and remaining_ms > 0:
@@ -556,11 +569,12 @@ class OwnQueries:
         return [] if query is None else self._finish(query, now, cancelled=True)
 
     def _finish_if_over(self, query: OwnQuery, now: Micros) -> list[Effect]:
+        """End a query if nothing more can arrive, or if every member has answered."""
         searching = self._member_list.answering and self._member_list.node not in query.answers
-        recalled = query.recalling and not query.recalls and not query.waiting
-        if recalled and query.holders:  # they cannot be reached directly
+        recalls_ended = query.recalling and not query.recalls and not query.waiting
+        if recalls_ended and query.holders:  # these holders cannot be reached directly
             self._flood_again(query, now)
-        if recalled and not searching and not query.flooding_again:
+        if recalls_ended and not searching and not query.flooding_again:
             return self._finish(query, now)
         # Comparing the counts is quick, and shows that answers are missing. It does not show that
         # none is: some of those who answered may have left the mesh since.
@@ -569,6 +583,7 @@ class OwnQueries:
         return self._finish(query, now)
 
     def _finish(self, query: OwnQuery, now: Micros, *, cancelled: bool = False) -> list[Effect]:
+        """Close a query, and deliver the report with the status of each member."""
         query_id = query.query_id
         del self._open[query_id]
         for token in query.recalls:
@@ -581,15 +596,17 @@ class OwnQueries:
         if query.again:
             self._sought = set(self._without_answer(query))
         self._sought.difference_update(query.answers)
+
         members = tuple(
             self._result(query, node)
             for node in sorted(self._member_list.members)
             if self._member_list.members[node].answers
         )
         # After a failure, members that the flood missed look like those that are too far away.
-        has_outside = any(m.status is Status.OUTSIDE for m in members)
+        has_outside = any(member.status is Status.OUTSIDE for member in members)
         doubtful = query.failed and has_outside
-        is_exhausted = query.recalling and all(m.hops < query.ttl for m in members)
+        # If the flood ended with hops to spare, a larger TTL would reach nobody else.
+        is_exhausted = query.recalling and all(member.hops < query.ttl for member in members)
         no_path = has_outside and is_exhausted and not query.failed
         for member in members:
             self._failure_detector.answered(member)
@@ -616,6 +633,7 @@ class OwnQueries:
         self.answer_cache.put(query.cached, now)
 
     def _result(self, query: OwnQuery, node: NodeId) -> MemberAnswer:
+        """A member's entry in the report. FAILED with a duration in `skew_us` means HUNG."""
         answer = query.answers.get(node) or self._absent(query, node)
         if answer.status is not Status.FAILED or answer.skew_us <= 0:
             return answer
@@ -623,6 +641,7 @@ class OwnQueries:
         return replace(answer, status=Status.HUNG, skew_us=0, since_us=max(0, since_us))
 
     def _absent(self, query: OwnQuery, node: NodeId) -> MemberAnswer:
+        """The report's entry for a member without an answer."""
         if node == self._member_list.node:
             return MemberAnswer(node, Status.FAILED)
         if query.ttl and (node in query.not_reached or not query.failed):

@@ -59,7 +59,9 @@ class Pruning:
         links are new each day.
         """
         is_stale = self._asked_us is None or now - self._asked_us > STALE_US
-        newest, self._newest, self._asked_us = self._newest, None, now
+        newest = self._newest
+        self._newest = None
+        self._asked_us = now
         return newest if is_stale else None
 
     def _tree(self, origin: NodeId) -> _Tree:
@@ -68,18 +70,25 @@ class Pruning:
     # ------------------------------------------------------------ as a receiver
 
     def on_new_query(self, body: AskBody, peer: NodeId) -> None:
-        """Choose the origin's parent after the first copy of its newest query has arrived."""
+        """Choose the parent in an origin's tree, after `peer` was the first to bring a query."""
         tree = self._tree(body.origin)
-        if body.boot != tree.boot or body.counter > tree.counter or tree.parent is None:
-            tree.missed &= peer != body.origin
-            origin = None if tree.missed else self._neighbours.get(body.origin)
-            tree.parent = body.origin if origin is not None and origin.carries else peer
-            tree.boot, tree.counter = body.boot, body.counter
-            self._newest = body.origin
-            if body.tree_of is not None:
-                # Queries now also travel towards the other origin. Without a parent, all links do.
-                other = self._trees.get(body.tree_of, _Tree())
-                tree.pruned = [node for node in other.pruned if other.parent not in (node, None)]
+        is_newest = body.boot != tree.boot or body.counter > tree.counter
+        if not is_newest and tree.parent is not None:
+            return
+        if peer == body.origin:
+            tree.missed = False
+        # A link with the origin is the shortest path, even if a detour was faster this time. But
+        # after a flood has missed this node, that link must first show that it works.
+        origin = None if tree.missed else self._neighbours.get(body.origin)
+        tree.parent = body.origin if origin is not None and origin.carries else peer
+        tree.boot = body.boot
+        tree.counter = body.counter
+        self._newest = body.origin
+        if body.tree_of is not None:
+            # The origin takes over another's tree. Queries now also travel towards that tree's
+            # root, so the link to its parent is not pruned. Without a parent, no link is.
+            template = self._trees.get(body.tree_of, _Tree())
+            tree.pruned = [node for node in template.pruned if template.parent not in (node, None)]
 
     def is_parent(self, origin: NodeId, peer: NodeId) -> bool:
         """Whether this neighbour is the parent for an origin, and must keep sending its queries."""
@@ -93,10 +102,12 @@ class Pruning:
 
     def _graft(self, origins: Collection[NodeId]) -> list[Effect]:
         """Ask all neighbours to send the queries of these origins again."""
+        if not origins:
+            return []
         for origin in origins:
             self._tree(origin).parent = None
         message = Graft(b"".join(origin[:PREFIX_BYTES] for origin in origins))
-        return [Send(neighbour.node, message) for neighbour in self._neighbours.all() if origins]
+        return [Send(neighbour.node, message) for neighbour in self._neighbours.all()]
 
     def on_link_lost(self, peer: NodeId) -> list[Effect]:
         """Graft the trees whose parent was this peer. A new link with it starts unpruned."""
@@ -127,8 +138,8 @@ class Pruning:
 
     def on_graft(self, peer: NodeId, message: Graft) -> None:
         """Restore a neighbour's link for the origins that its `Graft` names."""
-        names = message.origins
-        wanted = {names[at : at + PREFIX_BYTES] for at in range(0, len(names), PREFIX_BYTES)}
+        packed = message.origins
+        prefixes = {packed[at : at + PREFIX_BYTES] for at in range(0, len(packed), PREFIX_BYTES)}
         for origin, tree in self._trees.items():
-            if origin[:PREFIX_BYTES] in wanted and peer in tree.pruned:
+            if origin[:PREFIX_BYTES] in prefixes and peer in tree.pruned:
                 tree.pruned.remove(peer)

@@ -11,14 +11,14 @@ from meshpacs.common.structs import Frozen, Mutable, field
 
 
 class AcceptedAsk(Frozen):
-    """One accepted copy in a query trace."""
+    """One accepted Ask in a query trace."""
 
     parent: NodeId | None
-    """The neighbour that sent the copy; None for this node's own query."""
+    """The neighbour that sent the Ask; None for this node's own query."""
     hops: int
     """Links from the origin to here, as the sender says."""
     ttl: int
-    """Hops that the copy can still go from here; 0 for everyone."""
+    """Hops that the Ask can still go from here; 0 for everyone."""
     children: tuple[NodeId, ...]
     """The neighbours that the query was sent on to, in this order."""
     unreached: dict[NodeId, None] = field(default_factory=dict)
@@ -29,19 +29,19 @@ class AcceptedAsk(Frozen):
 
 
 class QueryTrace(Mutable):
-    """All accepted copies of one query."""
+    """All accepted Asks of one query."""
 
     query_id: QueryId
     origin: NodeId
     has_ttl: bool
     """Whether a TTL limits the flood. Otherwise the query is for all members."""
     heard_us: Micros
-    """When the first copy arrived."""
+    """When the first Ask arrived."""
     passes: list[AcceptedAsk] = field(default_factory=list)
-    """The accepted copies, in order of arrival. Each copy of a flood has a larger TTL than the one
+    """The accepted Asks, in order of arrival. Each Ask of a flood has a larger TTL than the one
     before, so there are at most `MAX_TTL` + 1."""
     duplicates: dict[NodeId, None] = field(default_factory=dict)
-    """The neighbours whose copies were dropped as duplicates."""
+    """The neighbours whose Asks were dropped as duplicates."""
 
 
 class QueryTraces:
@@ -55,7 +55,7 @@ class QueryTraces:
     def add(
         self, query_id: QueryId, origin: NodeId, step: AcceptedAsk, now: Micros, *, has_ttl: bool
     ) -> None:
-        """Add an accepted copy to its query's trace."""
+        """Add an accepted Ask to its query's trace."""
         trace = self._traces.get(query_id)
         if trace is None:
             trace = self._traces[query_id] = QueryTrace(query_id, origin, has_ttl, now)
@@ -64,7 +64,7 @@ class QueryTraces:
         trace.passes.append(step)
 
     def add_duplicate(self, query_id: QueryId, peer: NodeId) -> None:
-        """Add a dropped copy to its query's trace."""
+        """Add a dropped Ask to its query's trace."""
         if trace := self._traces.get(query_id):
             trace.duplicates[peer] = None
 

@@ -79,7 +79,8 @@ def read_receipt(
     plain = crypto.unseal(*keys, sealed) if len(sealed) == RECEIPT_BYTES else None
     if plain is None:
         raise PeerFault("A receipt was not sealed for its query.")
-    fields, signature = plain[: _FIELDS.size], plain[_FIELDS.size :]
+    fields = plain[: _FIELDS.size]
+    signature = plain[_FIELDS.size :]
     responder, status, *rest = _FIELDS.unpack(fields)
     if not crypto.verify(responder, RECEIPT_CONTEXT, query_id + fields, signature):
         raise PeerFault("The signature of a receipt is wrong.")

@@ -2,8 +2,8 @@
 
 Every Ask is acknowledged. Then
 
-- a repeat is closed at once;
-- a copy that can go further than all before, or the first of a second flood, is forwarded again,
+- a duplicate is closed at once;
+- an Ask that can go further than all before, or the first of a second flood, is forwarded again,
   but not evaluated again;
 - of a new query, admission control decides whether it is forwarded and evaluated. If it is not
   evaluated, the origin gets an answer that says why and looks like any other.
@@ -113,17 +113,23 @@ class AnswerStore:
         evaluation = self._open.get(query_id)
         if evaluation is None:
             return None
-        recalls = (r for r in evaluation.receivers if r.wave is None and receiver.wave is None)
-        earlier = [r for r in recalls if r.peer == receiver.peer]
-        evaluation.receivers = [r for r in evaluation.receivers if r not in earlier] + [receiver]
-        return earlier
+        replaced: list[Receiver] = []
+        if receiver.wave is None:
+            recalls = (waiter for waiter in evaluation.receivers if waiter.wave is None)
+            replaced = [recall for recall in recalls if recall.peer == receiver.peer]
+        staying = [waiter for waiter in evaluation.receivers if waiter not in replaced]
+        evaluation.receivers = [*staying, receiver]
+        return replaced
 
     def cancel(self, query_id: QueryId, peer: NodeId) -> None:
         """Remove a peer from the receivers of an answer."""
         evaluation = self._open.get(query_id)
         if evaluation is not None:
-            evaluation.receivers = [r for r in evaluation.receivers if r.peer != peer]
-            evaluation.is_cancelled |= peer == evaluation.body.origin
+            evaluation.receivers = [
+                receiver for receiver in evaluation.receivers if receiver.peer != peer
+            ]
+            if peer == evaluation.body.origin:
+                evaluation.is_cancelled = True
 
     def is_awaited(self, query_id: QueryId) -> bool:
         """Whether a query's evaluation is open, and its origin may still want the answer."""
@@ -187,10 +193,12 @@ class ReceivedQueries:
     # ------------------------------------------------------------ Ask
 
     def receive_ask(self, peer: NodeId, ask: Ask, now: Micros) -> list[Effect]:
-        """Handle one copy of a query.
+        """Handle an Ask: a duplicate, a new query, or a known query that can now go further.
+
+        In each case the sender gets a Got at once, and one Closed now or when the wave ends.
 
         Raises:
-            PeerFault: the copy breaks the protocol or is forged; the state is unchanged.
+            PeerFault: the Ask breaks the protocol or is forged; the state is unchanged.
         """
         # Whether the peer may send Asks depends on roles alone: it may know this node's roster
         # though this node does not know the peer's yet.
@@ -198,55 +206,97 @@ class ReceivedQueries:
             raise PeerFault("An Ask came over a link that may not carry any.")
         if self._flood.in_use(peer, ask.token):
             raise PeerFault("An Ask came with a token that is in use.")
-        query_id, body = query_id_of(ask.body), ask_body_of(ask.body)
-        best, reach = self._seen.largest_ttl(query_id), ask.reach
-        if best is not None and reach <= best:
+        query_id = query_id_of(ask.body)
+        body = ask_body_of(ask.body)
+
+        # `reach` is the remaining TTL. Without a TTL it is 0 in the first flood and 1 in the
+        # second, so that the second is not taken for a duplicate.
+        largest_ttl = self._seen.largest_ttl(query_id)
+        is_duplicate = largest_ttl is not None and ask.reach <= largest_ttl
+        if is_duplicate:
+            # Nothing is forwarded or searched, so the signature need not be verified.
             self._flood.traces.add_duplicate(query_id, peer)
             return [self._got(peer, ask, body), Send(peer, Closed(ask.token))]
-        not_reached = Send(peer, Closed(ask.token, (self._member_list.node,)))
+
         self._check(ask, body)
-        # These two numbers are not signed. Limiting them keeps a sender's false ones from being
-        # passed on, which the next node would take for a fault of this one.
+        # The remaining time and the hops are not signed. If a sender's false values were passed
+        # on, the next node would blame this one.
         budget_ms = self._budget_ms(body)
         remaining_ms = min(ask.remaining_ms, budget_ms)
         hops = min(ask.hops, MAX_MEMBERS)
         ask = Ask(ask.token, ask.ttl, hops, remaining_ms, ask.body, ask.signature, ask.again)
-        if best is not None:
-            got = self._got(peer, ask, body)
-            # The body is the one that was verified before; the signature is another copy of it.
-            if not self._admission_control.signed_by_member(body.origin, ask.body, ask.signature):
-                return [got, not_reached]
-            self._seen.add(query_id, reach)
-            return [got, *self._forward_again(query_id, ask, body, peer, now)]
+
+        if largest_ttl is None:
+            return self._on_new_query(query_id, ask, body, peer, now, budget_ms)
+        return self._on_longer_reach(query_id, ask, body, peer, now)
+
+    def _on_new_query(
+        self, query_id: QueryId, ask: Ask, body: AskBody, peer: NodeId, now: Micros, budget_ms: int
+    ) -> list[Effect]:
+        """Admit a query that arrives for the first time, forward it, and begin to answer it."""
         decision = self._decide(body, ask.body, ask.signature, now)
-        if decision is None:
-            return [self._got(peer, ask, body), not_reached]
-        remembered = self._remember(query_id, body, reach, decision)
+        if decision is None:  # a replay, or from an origin that is not in this node's roster
+            return [self._got(peer, ask, body), self._not_reached(peer, ask)]
+        effects = self._remember(query_id, body, ask.reach, decision)
+
+        # The origin's tree is updated first, because the Got says whether `peer` is the parent.
         if body.pruned and decision.forward:
-            if ask.again:
-                remembered += self._flood.pruning.on_missed(body.origin)
+            if ask.again:  # the second flood: so the first, along the tree, has missed this node
+                effects += self._flood.pruning.on_missed(body.origin)
             else:
                 self._flood.pruning.on_new_query(body, peer)
-        effects: list[Effect] = [self._got(peer, ask, body), *remembered]
+        effects.insert(0, self._got(peer, ask, body))
+
         answering = self._member_list.answering
-        wave = None
+        wave_id = None
         if decision.forward:
-            wave, sent = self._flood.open(query_id, ask, body, peer, now, answering=answering)
-            effects += sent
+            wave_id, asks = self._flood.open(query_id, ask, body, peer, now, answering=answering)
+            effects += asks
         if not answering:
-            # If the query is not forwarded, no answer of this node will tell the origin so.
-            return effects if decision.forward else [*effects, not_reached]
+            # This node's role gives no answers, so only its Closed can say that the flood stopped.
+            return effects if decision.forward else [*effects, self._not_reached(peer, ask)]
+
+        # A tree carries only receipts. Rows go to a sender that is the origin itself, unless it
+        # may have them cached, and to any sender in a flood over all links.
         origin_wants_rows = peer == body.origin and not body.repeated
         gets_rows = not body.pruned or origin_wants_rows or bool(ask.again)
-        receiver = Receiver(peer, ask.token, wave, gets_rows=gets_rows)
+        receiver = Receiver(peer, ask.token, wave_id, gets_rows=gets_rows)
         # The signed budget counts here, so that a sender that claims too little remaining time
         # does not cost the origin this answer.
         evaluation = Evaluation(body, ask.hops, now + budget_ms * MILLISECOND, [receiver])
         return effects + self._evaluate(query_id, evaluation, decision, now)
 
+    def _on_longer_reach(
+        self, query_id: QueryId, ask: Ask, body: AskBody, peer: NodeId, now: Micros
+    ) -> list[Effect]:
+        """Forward a known query again, because it has a larger TTL or comes by a second flood.
+
+        The archive is not searched again. A second flood gets the answer of the first search.
+        """
+        got = self._got(peer, ask, body)
+        # The id proves that this body was verified before, but it does not cover the signature.
+        if not self._admission_control.signed_by_member(body.origin, ask.body, ask.signature):
+            return [got, self._not_reached(peer, ask)]
+        self._seen.add(query_id, ask.reach)
+
+        answering = bool(ask.again) and query_id in self._answer_store
+        wave_id, effects = self._flood.open(query_id, ask, body, peer, now, answering=answering)
+        if answering:
+            receiver = Receiver(peer, ask.token, wave_id)
+            if answer := self._answer_store.kept(query_id):
+                effects += self._send_answer([receiver], answer, now)
+            else:  # the search is still running
+                self._answer_store.add_receiver(query_id, receiver)
+        return [got, *effects]
+
     def _got(self, peer: NodeId, ask: Ask, body: AskBody) -> Send:
+        """Acknowledge an Ask. For any sender but the parent, this is also Plumtree's PRUNE."""
         prune = body.pruned and not self._flood.pruning.is_parent(body.origin, peer)
         return Send(peer, Got(ask.token, prune))
+
+    def _not_reached(self, peer: NodeId, ask: Ask) -> Send:
+        """Close an Ask with this node as unreached, so that the origin knows of the failure."""
+        return Send(peer, Closed(ask.token, (self._member_list.node,)))
 
     def _check(self, ask: Ask, body: AskBody) -> None:
         """Check TTL and hops (PROTOCOL 4.3), and that a second flood is the origin's (5.9)."""
@@ -264,19 +314,6 @@ class ReceivedQueries:
             and not self._crypto.verify(body.origin, AGAIN_CONTEXT, ask.body, ask.again)
         ):
             raise PeerFault("The origin of a query has not signed its second flood.")
-
-    def _forward_again(
-        self, query_id: QueryId, ask: Ask, body: AskBody, peer: NodeId, now: Micros
-    ) -> list[Effect]:
-        """Forward a query that was evaluated before. A second flood gets its answer, too."""
-        answering = bool(ask.again) and query_id in self._answer_store
-        wave, effects = self._flood.open(query_id, ask, body, peer, now, answering=answering)
-        if answering:
-            receiver = Receiver(peer, ask.token, wave)
-            if kept := self._answer_store.kept(query_id):
-                return effects + self._send_answer([receiver], kept, now)
-            self._answer_store.add_receiver(query_id, receiver)
-        return effects
 
     def _budget_ms(self, body: AskBody) -> int:
         """Return the longest time for which the origin can still wait for answers."""
@@ -297,9 +334,10 @@ class ReceivedQueries:
     def _remember(
         self, query_id: QueryId, body: AskBody, ttl: int, decision: Decision
     ) -> list[Effect]:
+        """Record a new query, so that its duplicates and replays are recognized."""
         if decision.status is Status.SKEWED:
             # Once a clock is corrected the same bytes may be valid. Not remembering them costs a
-            # sealed answer for each copy, but only neighbours send any, as it is not forwarded.
+            # sealed answer for each Ask, but only neighbours send any, as it is not forwarded.
             return []
         self._seen.add(query_id, ttl)
         new_boot = self._admission_control.replay.add(body.origin, body.boot, body.counter)
@@ -321,12 +359,16 @@ class ReceivedQueries:
             raise PeerFault("A query was recalled by a node that is not its origin.")
         got = self.reply(peer, Got(recall.token), direct=direct)
         receiver = Receiver(peer, recall.token, None, direct)
-        kept = self._answer_store.kept(query_id)
-        if kept is not None:
-            return got + self._send_answer([receiver], kept, now)
+
+        answer = self._answer_store.kept(query_id)
+        if answer is not None:
+            return got + self._send_answer([receiver], answer, now)
         replaced = self._answer_store.add_receiver(query_id, receiver)
         if replaced is not None:
+            # The search is still running, and will answer this Recall in place of earlier ones.
             return got + [effect for earlier in replaced for effect in self._close(earlier, now)]
+
+        # If a flood to all members has missed this node, the Recall takes the place of the Ask.
         decision = None
         if (
             self._seen.largest_ttl(query_id) is None
@@ -349,6 +391,7 @@ class ReceivedQueries:
     def _evaluate(
         self, query_id: QueryId, evaluation: Evaluation, decision: Decision, now: Micros
     ) -> list[Effect]:
+        """Begin the search. If the query was refused or the archive is hung, answer at once."""
         effects: list[Effect] = []
         if decision.status is Status.ANSWERED:
             body = evaluation.body
@@ -356,7 +399,8 @@ class ReceivedQueries:
             if (since := self._searches.hung_since) is None:
                 self._answer_store.begin(query_id, evaluation)
                 return effects
-            decision = Decision(Status.FAILED, skew_us=now - since)  # all releases can read that
+            # A hung archive is sent as FAILED with its duration, which all releases can read.
+            decision = Decision(Status.FAILED, skew_us=now - since)
         return effects + self._answer(query_id, evaluation, decision, (), now)
 
     def on_search_ended(
@@ -384,28 +428,35 @@ class ReceivedQueries:
         lost: int = 0,
         unindexed: int = 0,
     ) -> list[Effect]:
-        body, node, as_of_us = evaluation.body, self._member_list.node, self._wall_clock.at(now)
-        status, hops, skew_us = decision.status, evaluation.hops, decision.skew_us
+        """Seal this node's answer, keep it for a Recall, and send it to those who wait."""
+        body = evaluation.body
+        node = self._member_list.node
+        as_of_us = self._wall_clock.at(now)
+        status = decision.status
+        hops = evaluation.hops
+        skew_us = decision.skew_us
         parts: tuple[bytes, ...] = ()
         receipts: tuple[bytes, ...] = ()
-        has_more = bool(rows or unindexed)  # more than a receipt can carry
-        if has_more or not body.pruned:
+        exceeds_receipt = bool(rows or unindexed)
+        if exceeds_receipt or not body.pruned:
             parts = seal_answer(
                 self._crypto, node, query_id, body.reply_key, status, rows,
                 hops=hops, as_of_us=as_of_us, skew_us=skew_us, lost=lost,
                 unindexed=(unindexed or None) if body.query.text is None else unindexed,
                 compressed=bool(body.compressed),
             )  # fmt: skip
+        # A pruned flood needs a receipt, unless every receiver gets the sealed parts.
         if body.pruned and not (
             parts and all(receiver.gets_rows for receiver in evaluation.receivers)
         ):
             skew_or_digest = skew_us
-            if body.repeated and has_more:
+            if body.repeated and exceeds_receipt:
+                # The digest tells the origin whether its cached rows are still current.
                 skew_or_digest = answer_digest(query_id, rows_digest(rows), unindexed)
-            receipt = Receipt(node, status, has_more, hops, as_of_us, skew_or_digest, lost)
+            receipt = Receipt(node, status, exceeds_receipt, hops, as_of_us, skew_or_digest, lost)
             receipts = (seal_receipt(self._crypto, query_id, body.reply_key, receipt),)
         answer = SealedAnswer(parts, receipts)
-        if status is not Status.SKEWED:
+        if status is not Status.SKEWED:  # the query may become valid once a clock is corrected
             self._answer_store.keep(query_id, answer, evaluation.deadline)
         return self._send_answer(evaluation.receivers, answer, now)
 
@@ -432,6 +483,7 @@ class ReceivedQueries:
     def _close(
         self, receiver: Receiver, now: Micros, receipts: tuple[bytes, ...] = ()
     ) -> list[Effect]:
+        """Finish answering a receiver. A wave sends its own Closed, once its children have."""
         if receiver.wave is None:
             closed = Closed(receiver.token, (), receipts)
             return self.reply(receiver.peer, closed, direct=receiver.direct)

@@ -88,9 +88,9 @@ BUGS: dict[str, tuple[type, str, str, str, str]] = {
         "(7 * self.rtt_us + sample_us) // 8", "(self.rtt_us + sample_us) // 2",
         "faults in a frozen overlay",
     ),
-    "a copy with a larger TTL counts as a repeat": (
+    "an Ask with a larger TTL counts as a repeat": (
         ReceivedQueries, "receive_ask",
-        "if best is not None and reach <= best:", "if best is not None:",
+        "if is_duplicate:", "if largest_ttl is not None:",
         "faults in an overlay of its own",
     ),
     "silent members are recalled": (

@@ -33,7 +33,7 @@ HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
     ),
     "the signature of a second copy is not checked": (
         ReceivedQueries,
-        "receive_ask",
+        "_on_longer_reach",
         "if not self._admission_control.signed_by_member(body.origin, ask.body, ask.signature):",
         "if False:",
         "NoFalseAccusations",
@@ -69,9 +69,9 @@ HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
     ),
     "a busy node forwards queries": (
         ReceivedQueries,
-        "receive_ask",
-        "if decision.forward:\n        wave, sent",
-        "if True:\n        wave, sent",
+        "_on_new_query",
+        "if decision.forward:\n        wave_id, asks",
+        "if True:\n        wave_id, asks",
         "FloodsAreLimited",
         ("flood",),
         0,
@@ -178,7 +178,7 @@ HARMFUL: dict[str, tuple[object, str, str, str, str, tuple[str, ...], int]] = {
     "waves have no deadline": (
         Flood,
         "on_deadline",
-        "return self._end(number, wave)",
+        "return self._end(wave_id, wave)",
         "return []",
         "OneClosedForEachAsk",
         ("stuck_disk",),

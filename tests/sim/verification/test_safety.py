@@ -344,7 +344,7 @@ def forgetful(real: Broken) -> Broken:
 
 PLANTED: dict[str, tuple[tuple[tuple[type, str, Callable[[Broken], Broken]], ...], set[str]]] = {
     "no deduplication": (
-        ((SeenQueries, "best", instead(None)), (ReplayFilter, "fresh", instead(True))),
+        ((SeenQueries, "largest_ttl", instead(None)), (ReplayFilter, "fresh", instead(True))),
         {"EvaluatedOnce"},
     ),
     "a wave never closes": (
@@ -389,7 +389,7 @@ PLANTED: dict[str, tuple[tuple[tuple[type, str, Callable[[Broken], Broken]], ...
         (
             (
                 SeenQueries,
-                "best",
+                "largest_ttl",
                 lambda real: lambda self, q: 99 if real(self, q) is not None else None,
             ),
         ),
