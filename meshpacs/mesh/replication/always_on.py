@@ -47,6 +47,7 @@ class AgeLimit(Frozen):
 
 def group_by_age(days: Collection[AgeGroup]) -> tuple[AgeGroup, ...]:
     """Merge an owner's bytes for each day into `MAX_AGE_GROUPS` or fewer, the oldest first."""
+    # Two groups are reserved: one for `LEAVING`, which is never merged, and one for the rest.
     group_bytes = sum(size for _, size in days) / (MAX_AGE_GROUPS - 2)
     groups: list[AgeGroup] = []
     for day, size in sorted(days):
@@ -65,16 +66,20 @@ def age_limit(
     The reported copies bear only their share of the shortage. Otherwise the first owner to report
     would give up its newest studies for the oldest of an owner that is off.
     """
-    groups = sorted((day, owner, size) for owner, some in reports.items() for day, size in some)
+    groups = sorted((day, owner, size) for owner, report in reports.items() for day, size in report)
     share = min(1.0, sum(size for _, _, size in groups) / max(1, used_bytes))
-    missing = round(share * shortage(offered_bytes, used_bytes))
+    missing_bytes = round(share * shortage(offered_bytes, used_bytes))
     old_bytes = share * (used_bytes - YOUNG_UP_TO * offered_bytes)
-    limit_day, excess, passed = None, dict.fromkeys(reports, 0), 0
+    limit_day = None
+    excess = dict.fromkeys(reports, 0)
+    older_bytes = 0
+    # From the oldest copy on, the first `missing_bytes` make way, and the first `old_bytes` are
+    # beyond the age limit.
     for day, owner, size in groups:
-        excess[owner] += max(0, min(size, missing - passed))
-        if day != LEAVING and (limit_day is None or passed < old_bytes):
+        excess[owner] += max(0, min(size, missing_bytes - older_bytes))
+        if day != LEAVING and (limit_day is None or older_bytes < old_bytes):
             limit_day = day
-        passed += size
+        older_bytes += size
     return AgeLimit(limit_day, excess)
 
 

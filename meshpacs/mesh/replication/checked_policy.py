@@ -40,7 +40,9 @@ class CheckedPolicy(Policy):
     def choose_partners(
         self, node: NodeId, hours: int, members: Mapping[NodeId, int]
     ) -> list[NodeId]:
-        others = {one: its for one, its in members.items() if one != node}
+        others = {
+            member: member_hours for member, member_hours in members.items() if member != node
+        }
         return _some(others, "keys of members", self._policy.choose_partners, node, hours, others)
 
     def place_copy(

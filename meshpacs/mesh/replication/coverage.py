@@ -54,7 +54,8 @@ class Coverage(Frozen):
 
     def with_uncopied_study(self) -> "Coverage":
         """Add a study that only the absent member has, and that its statement must not count."""
-        studies, unreached = self.studies + 1, self.unreached + 1
+        studies = self.studies + 1
+        unreached = self.unreached + 1
         return replace(self, studies=studies, unreached=unreached, awaited=(*self.awaited, ()))
 
 
@@ -92,34 +93,42 @@ def coverage_of(
     now_s: int,
 ) -> Coverage:
     """Judge an absent member by the `answers` of all. `statements` are those of absent members."""
-    stated, nothing = statements[absent], Confirmation()
-    given = {n: confirmations.get((n, absent), nothing) for n in witnesses(stated, answers)}
-    off = {answer.node for answer in answers if answer.status is Status.UNREACHABLE}
+    stated = statements[absent]
+    no_confirmation = Confirmation()
+    by_witness = {
+        node: confirmations.get((node, absent), no_confirmation)
+        for node in witnesses(stated, answers)
+    }
+    absentees = {answer.node for answer in answers if answer.status is Status.UNREACHABLE}
     searched_at: dict[NodeId, None] = {}
     doubtful_at: dict[NodeId, None] = {}
     unreached = doubtful = 0
     awaited = []
+    # Each set is confirmed by a holder, searched without a confirmation, or not reached.
     for holders, count in stated.holders(answer.node for answer in answers):
-        if confirming := [node for node in holders if given.get(node, nothing).holds]:
+        if confirming := [node for node in holders if by_witness.get(node, no_confirmation).holds]:
             searched_at |= dict.fromkeys(confirming)
-        elif searched := [node for node in holders if node in given]:
+        elif searched := [node for node in holders if node in by_witness]:
             doubtful += count
             doubtful_at |= dict.fromkeys(searched)
         else:
             unreached += count
-            awaited.append(tuple(node for node in holders if node in off))
+            awaited.append(tuple(node for node in holders if node in absentees))
 
     def has_its_studies(owner: NodeId, kept: int) -> bool:
-        if owner not in off:
-            return given.get(owner, nothing).owns
-        if (its := statements.get(owner)) is None or not its.stopped:
+        """Whether an owner has all the studies of which the absent member keeps copies."""
+        if owner not in absentees:
+            return by_witness.get(owner, no_confirmation).owns
+        if (statement := statements.get(owner)) is None or not statement.stopped:
             return True  # its own gap says that any of its studies may be missing
-        return (entry := its.partner(absent)) is not None and entry.vouched == kept
+        return (entry := statement.partner(absent)) is not None and entry.vouched == kept
 
     entries = ((answer.node, stated.partner(answer.node)) for answer in answers)
     owners = {node: entry for node, entry in entries if entry and entry.kept}
     unconfirmed = [
-        n for n, entry in owners.items() if stated.stopped and not has_its_studies(n, entry.kept)
+        node
+        for node, entry in owners.items()
+        if stated.stopped and not has_its_studies(node, entry.kept)
     ]
     return Coverage(
         searched_at=tuple(searched_at),

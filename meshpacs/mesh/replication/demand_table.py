@@ -68,12 +68,11 @@ class DemandTable:
             uses = uses[: self._reported.take(reporter, today, len(uses))]
         noted: dict[str, None] = {}
         for study_uid, clinic, day in uses:
-            if (
-                not today - copy_count.KEPT_DAYS <= day <= today + 1
-                or self._wanted(study_uid) is None
-            ):
+            is_recent = today - copy_count.KEPT_DAYS <= day <= today + 1
+            if not is_recent or self._wanted(study_uid) is None:
                 continue
             use = study_uid, clinic, day
+            # Only a clinic's latest use counts.
             self._con.execute("INSERT OR IGNORE INTO retrievals VALUES (?, ?, ?)", use)
             self._con.execute(
                 "DELETE FROM retrievals WHERE study_uid = ? AND clinic = ? AND day < ?", use
@@ -84,7 +83,8 @@ class DemandTable:
             "INSERT OR REPLACE INTO cached_at VALUES (?, ?, ?)",
             [(uid, reporter, instances) for uid, instances in cached if uid in noted],
         )
-        return any([self.decide(study_uid, most, today) for study_uid in noted])  # noqa: C419
+        increases = [self.decide(study_uid, most, today) for study_uid in noted]
+        return any(increases)
 
     def resume(self, study_uid: str, most: int, today: int) -> None:
         """Recompute the wanted number of copies after a restriction or erasure has ended.
@@ -159,13 +159,17 @@ class DemandTable:
 
     def decide(self, study_uid: str, most: int, today: int) -> bool:
         """Set the number of clinics that should hold a study; return whether it has risen."""
-        found, least = self._wanted(study_uid), self._table.least
-        if found is None or found[1] != self._node:
+        row = self._wanted(study_uid)
+        if row is None:
+            return False
+        stored_before, coordinator = row
+        if coordinator != self._node:
             return False
         study = self.study(study_uid, most, today)
         wanted = study.limited(self._policy.wanted_copies(study))
-        stored = wanted if wanted > least else 0  # so that it follows a lower `least`
-        if stored != found[0]:
+        # 0 stands for `least`, so that the study follows if that setting is lowered.
+        stored = wanted if wanted > self._table.least else 0
+        if stored != stored_before:
             self._table.set_wanted(study_uid, stored)
         if wanted < study.wanted:
             self.end_unwanted(study_uid)
@@ -210,13 +214,14 @@ class DemandTable:
 
         `hours` has the usual hours of this node, and of the members that can end surplus leases.
         """
+        # A holder that makes room by age names its own excess, which `_displaced` handles.
         shortages = dict(
             self._con.execute(
                 "SELECT node, bytes FROM shortages"
                 " WHERE node NOT IN (SELECT node FROM always_on WHERE by_age)"
             )
         )
-        found = [
+        study_uids = [
             study_uid
             for (study_uid,) in self._con.execute(
                 "SELECT study_uid FROM lowered"
@@ -226,10 +231,10 @@ class DemandTable:
             ).fetchall()
             if holder in self._ending(study_uid, hours, shortages)
         ]
-        found += self._displaced(holder, hours, shortages)
+        study_uids += self._displaced(holder, hours, shortages)
         if holder in shortages and holder in hours:
-            found += self._giving_way(holder, hours, shortages)
-        return tuple(dict.fromkeys(found))[:MAX_COPIES_PER_MESSAGE]
+            study_uids += self._giving_way(holder, hours, shortages)
+        return tuple(dict.fromkeys(study_uids))[:MAX_COPIES_PER_MESSAGE]
 
     def _displaced(
         self, holder: NodeId, hours: Mapping[NodeId, int], short: Collection[NodeId]
@@ -253,7 +258,7 @@ class DemandTable:
         Copies whose leases are ending already count towards it. A copy that does not count, such
         as an outdated one, is extra as soon as `least` others do.
         """
-        missing = shortages[holder]
+        missing_bytes = shortages[holder]
         for study_uid, size, leaving, counts in self._con.execute(
             f"SELECT study_uid, size, leaving, {COUNTS} AS counts"  # noqa: S608
             " FROM copies CROSS JOIN studies USING (study)"
@@ -261,12 +266,12 @@ class DemandTable:
             " ORDER BY leaving DESC, good - counts - max(wanted, ?1) DESC, changed_s, study",
             (self._table.least, holder, self._node),
         ).fetchall():
-            if missing <= 0:
+            if missing_bytes <= 0:
                 return
             if leaving:
-                missing -= size
+                missing_bytes -= size
             elif not counts or holder in self._ending(study_uid, hours, shortages):
-                missing -= size
+                missing_bytes -= size
                 yield study_uid
 
     def _ending(
@@ -278,8 +283,11 @@ class DemandTable:
         Displaced copies come first, then those of holders that are `short` of space. The node's
         policy cannot keep either.
         """
+        # `extra` copies exceed `least`, and end only for lack of space. `unwanted` ones exceed a
+        # number that was lowered, and end in any case.
         number, extra, unwanted = self._con.execute(
-            "SELECT study, good - ?1, (good - max(wanted, ?1)) * (study_uid IN lowered)"
+            "SELECT study, good - ?1,"
+            " CASE WHEN study_uid IN lowered THEN good - max(wanted, ?1) ELSE 0 END"
             " FROM studies WHERE study_uid = ?2",
             (self._table.least, study_uid),
         ).fetchone()
@@ -289,30 +297,34 @@ class DemandTable:
             f" AND {COUNTS}",
             (number, self._node, study_uid),
         ).fetchall()
-        holders = {one: hours[one] for one, _ in counted if one in hours}
-        users = [one for one, is_user in counted if is_user]
+        holders = {holder: hours[holder] for holder, _ in counted if holder in hours}
+        users = [holder for holder, is_user in counted if is_user]
         own_hours = hours.get(self._node, 0)
-        displaced = self._con.execute("SELECT holder FROM displaced WHERE study = ?", (number,))
-        ending = choose_giving_way(holders, [one for (one,) in displaced], own_hours, users, extra)
-        others = {one: its for one, its in holders.items() if one not in ending}
+        rows = self._con.execute("SELECT holder FROM displaced WHERE study = ?", (number,))
+        displaced = [holder for (holder,) in rows]
+        ending = choose_giving_way(holders, displaced, own_hours, users, extra)
+        others = {holder: hours[holder] for holder in holders if holder not in ending}
         ending += choose_giving_way(others, short, own_hours, users, extra - len(ending))
         if unwanted > len(ending):
-            others = {one: its for one, its in holders.items() if one not in ending}
+            others = {holder: hours[holder] for holder in holders if holder not in ending}
             ending += self._policy.choose_surplus(others, own_hours, users, unwanted - len(ending))
         return ending
 
     def most_used(self, count: int, today: int, only: str = "") -> list[StudyDemand]:
         """The most used of the studies that this node coordinates, or `only` one of them."""
         days: dict[str, list[int]] = {}
-        coordinated = (
+        condition = (
             "EXISTS (SELECT 1 FROM studies"
             " WHERE study_uid = retrievals.study_uid AND decider = ? AND wanted >= 0)"
         )
-        which, values = (f"study_uid = ? AND {coordinated}", [only]) if only else (coordinated, [])
-        for study_uid, day in self._con.execute(_LATEST.format(which), (*values, self._node)):
+        values: list[object] = [self._node]
+        if only:
+            condition = f"study_uid = ? AND {condition}"
+            values.insert(0, only)
+        for study_uid, day in self._con.execute(_LATEST.format(condition), values):
             days.setdefault(study_uid, []).append(day)
-        found = (_demand(study_uid, some, today) for study_uid, some in days.items())
-        return nlargest(count, found, key=lambda each: each.demand)
+        studies = (_demand(study_uid, use_days, today) for study_uid, use_days in days.items())
+        return nlargest(count, studies, key=lambda study: study.demand)
 
 
 def _demand(study_uid: str, days: Sequence[int], today: int) -> StudyDemand:

@@ -31,7 +31,7 @@ class DiskPlan:
         study = owed.study
         if owed.fetch_back:
             return False
-        able = {node: one for node, one in self._members.items() if owed.can_get(node)}
+        able = {node: member for node, member in self._members.items() if owed.can_get(node)}
         covered = [self._hours.get(holder, 0) for holder in owed.settled]
         given = False
         for _ in range(owed.lacking):

@@ -39,8 +39,11 @@ REPORT_AGAIN_SHARE = 0.02
 """A report reads all copies at the holder. So it is repeated only after this time, or when the
 holder's free bytes have changed by this share of its space."""
 
-GROWN, SHRUNK = 1.05, 0.8
-"""Factors by which an always-on member's space must change to count as another size."""
+GROWN = 1.05
+"""Factor above which an always-on member's space counts as enlarged."""
+
+SHRUNK = 0.8
+"""Factor below which an always-on member's space counts as reduced."""
 
 
 class AgeReports:
@@ -95,7 +98,8 @@ class DisplacedCopies:
 
     def note_space(self, member: NodeId, space: Space) -> None:
         """Remember the space and the age limit that a member has reported."""
-        before, self._spaces[member] = self._spaces.get(member), space
+        before = self._spaces.get(member)
+        self._spaces[member] = space
         if before is None or _free_bytes(space) > _free_bytes(before):
             self.revision += 1
 
@@ -136,7 +140,8 @@ class DisplacedCopies:
         answer = yield request
         if not isinstance(answer, Space):
             raise unexpected(answer)
-        self._spaces[holder], self._reported[holder] = answer, (now_s, answer)
+        self._spaces[holder] = answer
+        self._reported[holder] = (now_s, answer)
         self.revision += 1
         if answer.excess_bytes is None:  # an older holder: decide as if nobody else had reported
             answer = AgeReports().answer(self._node, request, answer, now_s)
@@ -171,7 +176,8 @@ class DisplacedCopies:
         is_resized = not SHRUNK * offered <= space.offered_bytes <= GROWN * offered
         if is_resized or 2 * space.used_bytes < most_used:
             self._con.execute("UPDATE ages SET moves = 0 WHERE moves")
-            offered, most_used = space.offered_bytes, 0
+            offered = space.offered_bytes
+            most_used = 0
         by_age = not is_always_on(hours.get(self._node, 0))
         row = offered, max(most_used, space.used_bytes), by_age
         if row != known:
@@ -184,7 +190,7 @@ class DisplacedCopies:
 
         Copies that cannot go must not be reported: the holder would wait for them for ever.
         """
-        rooms = ", ".join(f"(x'{one.hex()}', {room})" for one, room in self._rooms(hours).items())
+        rooms = ", ".join(f"(x'{node.hex()}', {room})" for node, room in self._rooms(hours).items())
         fits_elsewhere = (
             f"EXISTS (SELECT 1 FROM (VALUES {rooms or '(NULL, -1)'}) WHERE column2 >= bytes"  # noqa: S608
             " AND column1 NOT IN gone AND NOT EXISTS (SELECT 1 FROM copies AS others"
@@ -205,13 +211,14 @@ class DisplacedCopies:
 
         A member that has not answered yet is assumed to have room, as it may just open later.
         """
-        allowed, rooms = self._table.allowed(self._node), {}
+        allowed = self._table.allowed(self._node)
+        rooms = {}
         needs_hours = not is_always_on(hours.get(self._node, 0))
-        for member, its in hours.items():
+        for member, member_hours in hours.items():
             is_allowed = member != self._node and (not allowed or member in allowed)
-            if is_allowed and (needs_hours or not is_always_on(its)):
+            if is_allowed and (needs_hours or not is_always_on(member_hours)):
                 space = self._spaces.get(member, Space(MAX_COPY_BYTES, 0))
-                candidate = Candidate(member, its, space.offered_bytes, space.used_bytes)
+                candidate = Candidate(member, member_hours, space.offered_bytes, space.used_bytes)
                 rooms[member] = room_for_displaced(candidate)
         return rooms
 

@@ -23,7 +23,8 @@ def renew_leases(table: LeaseTable, to: NodeId, now_s: int) -> Conversation:
     Run daily with every member that takes part, even without any lease, so that coordinators notice
     the copies that this node has lost.
     """
-    if table.end_surplus(to, (yield from _renew(table, to, now_s))):
+    surplus = yield from _renew(table, to, now_s)
+    if table.end_surplus(to, surplus):
         yield from _renew(table, to, now_s)  # so that the coordinator stops counting them
 
 
@@ -31,6 +32,7 @@ def _renew(
     table: LeaseTable, to: NodeId, now_s: int
 ) -> Generator[Message, Message, tuple[str, ...]]:
     """Renew and synchronize the leases once; returns the studies whose leases are surplus."""
+    # Only a digest of each group of leases is sent, and then the groups that differ.
     until_s, digests = table.renew(to, now_s)
     differing = yield messages.RenewPromises(until_s, digests)
     if not isinstance(differing, messages.DifferingGroups):
@@ -48,11 +50,11 @@ def report_copies(table: LeaseTable, to: NodeId, study_uids: Iterable[str]) -> C
     """Send this node's leases of these studies to the member that has offered them."""
     found = [table.lease(study_uid, to) for study_uid in study_uids]
     leases = [lease for lease in found if lease is not None]
-    for at in range(0, len(leases), MAX_COPIES_PER_MESSAGE):
-        some = leases[at : at + MAX_COPIES_PER_MESSAGE]
-        until_s = min(until_s for until_s, _ in some)
+    for start in range(0, len(leases), MAX_COPIES_PER_MESSAGE):
+        batch = leases[start : start + MAX_COPIES_PER_MESSAGE]
+        until_s = min(until_s for until_s, _ in batch)
         yield from _send_leases(
-            table, to, messages.Promises(until_s, tuple(study for _, study in some))
+            table, to, messages.Promises(until_s, tuple(study for _, study in batch))
         )
 
 
@@ -69,13 +71,14 @@ def ask_release(
     table: LeaseTable, study_uids: Sequence[str], released: list[str], now_s: int
 ) -> Conversation:
     """Ask the coordinator which copies may be removed, and add their studies to `released`."""
-    for at in range(0, len(study_uids), MAX_COPIES_PER_MESSAGE):
-        asked = study_uids[at : at + MAX_COPIES_PER_MESSAGE]
-        answer = yield messages.ReleaseCopies(table.held(asked))
-        if not isinstance(answer, messages.Released) or not set(answer.studies) <= set(asked):
+    for start in range(0, len(study_uids), MAX_COPIES_PER_MESSAGE):
+        batch = study_uids[start : start + MAX_COPIES_PER_MESSAGE]
+        answer = yield messages.ReleaseCopies(table.held(batch))
+        if not isinstance(answer, messages.Released) or not set(answer.studies) <= set(batch):
             raise unexpected(answer)
         released += answer.studies
-        table.resume_renewing(sorted(set(asked).difference(answer.studies)), now_s)
+        # The coordinator still needs the other copies, so they get leases again.
+        table.resume_renewing(sorted(set(batch).difference(answer.studies)), now_s)
 
 
 def answer(table: LeaseTable, peer: NodeId, message: Message, now_s: int) -> Message:
@@ -86,14 +89,15 @@ def answer(table: LeaseTable, peer: NodeId, message: Message, now_s: int) -> Mes
     """
     match message:
         case messages.RenewPromises(until_s, digests):
-            if not digests or len(digests) & len(digests) - 1:
+            if len(digests).bit_count() != 1:
                 raise PeerFault("The number of groups of leases is not a power of two.")
             return messages.DifferingGroups(tuple(table.differences(peer, until_s, digests, now_s)))
         case messages.Promises(until_s, studies, group, groups):
-            if groups & groups - 1 or group >= max(groups, 1):
+            # `groups` is a power of two, or 0 if the leases are not a whole group.
+            if groups & (groups - 1) or group >= max(groups, 1):
                 raise PeerFault("A group of leases is invalid.")
-            whole = (group, groups) if groups else None
-            return messages.Noted(table.record(peer, until_s, studies, now_s, whole))
+            whole_group = (group, groups) if groups else None
+            return messages.Noted(table.record(peer, until_s, studies, now_s, whole_group))
         case messages.ReleaseCopies(studies, cached=True):
             return messages.Released(table.confirm(peer, studies, now_s))
         case messages.ReleaseCopies(studies):

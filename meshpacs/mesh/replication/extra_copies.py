@@ -42,6 +42,6 @@ def choose_giving_way(
     `holders` has the usual hours of each but the coordinator. The choice is always that of the
     default policy, so that no other `Policy` can keep an extra copy.
     """
-    crowded = {one: hours for one, hours in holders.items() if one in short}
-    staying = union(hours for one, hours in holders.items() if one not in short)
+    crowded = {holder: hours for holder, hours in holders.items() if holder in short}
+    staying = union(hours for holder, hours in holders.items() if holder not in short)
     return POLICY.choose_surplus(crowded, own_hours | staying, users, extra)

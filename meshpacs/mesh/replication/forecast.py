@@ -63,13 +63,15 @@ def forecast(
         ):
             return Counter()
         on = {node for node, member in members.items() if member.expected(at) and not member.gone}
-        return Counter({some: count for some, count in sets.items() if on.isdisjoint(some)})
+        return Counter(
+            {holders: count for holders, count in sets.items() if on.isdisjoint(holders)}
+        )
 
     found = []
     for unreached, run in groupby(range(hour, hour + WEEK), missing):
         if unreached and unreached.total() >= LEAST_SHARE * sets.total():
             found.append(_shortfall([*run], unreached, sets.total(), members))
-    return sorted(found, key=lambda each: -each.share * (each.end_hour - each.first_hour))
+    return sorted(found, key=lambda gap: -gap.share * (gap.end_hour - gap.first_hour))
 
 
 def _shortfall(
@@ -79,7 +81,7 @@ def _shortfall(
     members: Collection[NodeId],
 ) -> Shortfall:
     def left(helper: NodeId) -> int:
-        return sum(count for some, count in unreached.items() if helper not in some)
+        return sum(count for holders, count in unreached.items() if helper not in holders)
 
     helper = min(members, key=left)
     share = unreached.total() / total

@@ -22,6 +22,9 @@ MOST_PARTNERS = 62
 MOST_SETS = 24
 """Further sets are reduced to one of their members, which understates where their studies are."""
 
+RESTATE_PERCENT = 5
+"""Change in a set's share of the studies at which a running node makes a new statement at once."""
+
 RESTATE_S = 12 * 3600
 """Seconds after which a running node states new studies, even if its sets are the same."""
 
@@ -59,9 +62,14 @@ class HolderSets(Frozen):
 
     def holders(self, members: Iterable[NodeId]) -> list[tuple[list[NodeId], int]]:
         """Each set's holders among these members, with the number of its studies."""
-        bits = {entry.prefix: 1 << at for at, entry in enumerate(self.partners[:MOST_PARTNERS])}
-        named = {node: bits[key] for node in members if (key := node[:PREFIX_BYTES]) in bits}
-        return [([n for n in named if named[n] & mask], count) for mask, count in self.sets]
+        bits = {
+            entry.prefix: 1 << index for index, entry in enumerate(self.partners[:MOST_PARTNERS])
+        }
+        member_bits = {node: bits[key] for node in members if (key := node[:PREFIX_BYTES]) in bits}
+        return [
+            ([node for node in member_bits if member_bits[node] & mask], count)
+            for mask, count in self.sets
+        ]
 
     def is_outdated_by(self, new: "HolderSets", age_s: float) -> bool:
         """Whether a running node replaces this statement, which it published `age_s` ago.
@@ -71,14 +79,17 @@ class HolderSets(Frozen):
         """
         if age_s >= RESTATE_S:
             return replace(new, made_s=self.made_s) != self
-        old_shares, shares = self.shares(), new.shares()
-        return max((*(shares - old_shares).values(), *(old_shares - shares).values(), 0)) >= 5
+        old_shares = self.shares()
+        new_shares = new.shares()
+        changes = (new_shares - old_shares) + (old_shares - new_shares)
+        return any(percent >= RESTATE_PERCENT for percent in changes.values())
 
     def shares(self) -> Counter[frozenset[bytes]]:
         """The percentage of the studies in each set."""
-        total, shares = sum(count for _, count in self.sets), Counter[frozenset[bytes]]()
+        total = sum(count for _, count in self.sets)
+        shares = Counter[frozenset[bytes]]()
         for mask, count in self.sets:
-            members = (entry.prefix for at, entry in enumerate(self.partners) if mask >> at & 1)
+            members = (entry.prefix for bit, entry in enumerate(self.partners) if mask >> bit & 1)
             shares[frozenset(members)] = 100 * count // max(1, total)
         return shares
 
@@ -96,11 +107,16 @@ def as_masks(
     sets: Counter[tuple[NodeId, ...]], partners: list[NodeId]
 ) -> tuple[tuple[int, int], ...]:
     """The sets as bit masks, with counts that are rounded up to two digits."""
-    bits = {node: 1 << at for at, node in enumerate(partners[:MOST_PARTNERS])}
+    bits = {node: 1 << index for index, node in enumerate(partners[:MOST_PARTNERS])}
     masks = Counter[int]()
     for rank, (holders, count) in enumerate(sets.most_common()):
-        masks[sum(bits.get(node, 0) for node in holders[: None if rank < MOST_SETS else 1])] += (
-            count
-        )
-    steps = {mask: 10 ** max(0, len(str(count)) - 2) for mask, count in masks.items()}
-    return tuple((mask, -(-masks[mask] // step) * step) for mask, step in sorted(steps.items()))
+        named_holders = holders if rank < MOST_SETS else holders[:1]
+        mask = sum(bits.get(node, 0) for node in named_holders)
+        masks[mask] += count
+    return tuple((mask, _round_up(count)) for mask, count in sorted(masks.items()))
+
+
+def _round_up(count: int) -> int:
+    """Round up to two significant digits: 1,234 becomes 1,300."""
+    step: int = 10 ** max(0, len(str(count)) - 2)
+    return (count + step - 1) // step * step

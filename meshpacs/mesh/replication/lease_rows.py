@@ -71,7 +71,10 @@ class LeaseRows:
         changed = False
         for table, rows in (
             ("successors", set(successors.items())),
-            ("allowed", {(origin, one) for origin, some in allowed.items() for one in some}),
+            (
+                "allowed",
+                {(origin, holder) for origin, holders in allowed.items() for holder in holders},
+            ),
         ):
             before = set(self._con.execute(f"SELECT * FROM {table}"))  # noqa: S608
             if before != rows:
@@ -174,7 +177,7 @@ class LeaseRows:
             (holder, to),
         ):
             hashes[key & groups - 1].update(study_uid.encode() + b"\0" + root + other)
-        return tuple(one.digest()[:8] for one in hashes)
+        return tuple(hasher.digest()[:8] for hasher in hashes)
 
     def _leases_of(self, holder: NodeId) -> str:
         """The SQL join of `copies` and `studies` for a holder, with the smaller side first.
@@ -256,7 +259,11 @@ class LeaseRows:
             " (SELECT 1 FROM copies WHERE study = ?2 AND holder = ?4), 0"
             " FROM studies WHERE study = ?2"
             " AND (SELECT count(*) FROM copies WHERE study = ?2) < ?3",
-            [(n, number, MAX_NAMED_HOLDERS, self._node) for n in holders if n != self._node],
+            [
+                (holder, number, MAX_NAMED_HOLDERS, self._node)
+                for holder in holders
+                if holder != self._node
+            ],
         )
 
     def _remove_copy(self, number: int, holder: NodeId) -> None:
@@ -294,7 +301,8 @@ class LeaseRows:
             staying = [copy.holder for copy in present if not copy.leaving]
             holders = [copy.holder for copy in copies]
             decides = coordinator_of(study_uid, owner, staying or holders, gone)
-            own, here = owner == self._node, self._node in holders
+            own = owner == self._node
+            here = self._node in holders
             if not copies and own and (absent or declined):
                 self._con.execute(
                     "UPDATE studies SET decider = ?, good = 0, lacking = 0 WHERE study = ?",

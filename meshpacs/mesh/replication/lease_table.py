@@ -48,13 +48,17 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
             f" AND NOT leaving AND NOT {self._owned}",
             (number, self._node),
         )
-        if self._con.execute(  # each of several owners coordinates, as any may erase its part
+        # Each of several owners coordinates, as any may erase its part.
+        has_become_owner = self._con.execute(
             f"UPDATE studies SET origin = ? WHERE study = ? AND NOT {self._owned}",  # noqa: S608
             (study.origin, number),
-        ).rowcount:  # the holders are asked for leases, and get this owner's manifest
+        ).rowcount
+        if has_become_owner:
+            # Ending the leases makes this node ask for new ones, and send its own manifest.
             self._con.execute(
                 "UPDATE copies SET leaving = 1, until_s = ? WHERE study = ?", (now_s, number)
             )
+        # After an erasure, the larger version that others still hold must not be fetched back.
         self._con.execute(
             "UPDATE studies SET declined = ?4 AND EXISTS (SELECT 1 FROM copies WHERE study = ?1"
             " AND (holder = ?2 OR declined) AND held > ?3) WHERE study = ?1",
@@ -86,8 +90,8 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
         number = self._save_study(study, now_s)
         self._add_holders(number, holders)
         (origin,) = next(self._con.execute("SELECT origin FROM studies WHERE study = ?", (number,)))
-        own = self.owner_of(origin) == self._node
-        until_s = FOREVER_S if own else now_s + LEASE_S
+        is_owner = self.owner_of(origin) == self._node
+        until_s = FOREVER_S if is_owner else now_s + LEASE_S
         self._save_copy(number, self._node, study, until_s)
         self._update([number])
 
@@ -153,14 +157,14 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
 
         Returns whether a restriction has ended.
         """
-        found = self._con.execute(
+        row = self._con.execute(
             f"SELECT study, wanted, {self._owned} FROM studies WHERE study_uid = ?",  # noqa: S608
             (study_uid,),
         ).fetchone()
-        if found is None:
+        if row is None:
             return False
-        number, wanted, own = found
-        if restricted and not own:
+        number, wanted, is_owner = row
+        if restricted and not is_owner:
             self._remove_study(number)
         elif restricted or wanted == RESTRICTED:
             self._con.execute(

@@ -90,8 +90,8 @@ class Total(NamedTuple):
     def versions(self) -> dict[NodeId, int]:
         """The sum of each holder's versions."""
         return {
-            copy.holder: version_of(self.roots[at * VERSION_BYTES :])
-            for at, copy in enumerate(self.placement.copies)
+            copy.holder: version_of(self.roots[index * VERSION_BYTES :])
+            for index, copy in enumerate(self.placement.copies)
         }
 
 
@@ -162,9 +162,12 @@ class LeaseTotals:
         if not rows:
             return []
         last = rows[-1][0]
-        present, changes = dict(self._read_unsummed(last)), []
+        present = dict(self._read_unsummed(last))
+        changes = []
         for study, shrunk, *summed in rows:
-            old, new = None if shrunk is None else Total._make(summed), present.get(study)
+            # `shrunk` is NULL for a study that has not been summed before.
+            old = None if shrunk is None else Total._make(summed)
+            new = present.get(study)
             if old != new or shrunk:
                 changes.append(Change(study, old, new, bool(shrunk)))
         self._save(changes)
@@ -172,13 +175,14 @@ class LeaseTotals:
         return changes
 
     def _read_unsummed(self, last: int) -> Iterator[tuple[int, Total]]:
-        others: dict[int, list[NodeId]] = {}
+        """Yield the present state of each changed study up to row `last`, as a total of one."""
+        other_coordinators: dict[int, list[NodeId]] = {}
         for study, coordinator in self._con.execute(
             "SELECT study, coordinator FROM unsummed CROSS JOIN studies USING (study)"
             " CROSS JOIN other_leases USING (study_uid) WHERE study <= ? ORDER BY 1, 2",
             (last,),
         ):
-            others.setdefault(study, []).append(coordinator)
+            other_coordinators.setdefault(study, []).append(coordinator)
         rows = self._con.execute(
             "SELECT unsummed.study, key, origin, decider, wanted, good,"
             " its.root, its.holder, its.leaving, its.failed,"
@@ -190,6 +194,7 @@ class LeaseTotals:
             " WHERE unsummed.study <= ? ORDER BY unsummed.study, its.holder",
             (self._node, last),
         )
+        # There is a row for each copy. Its first six columns describe the study.
         for (study, key, *columns), group in groupby(rows, itemgetter(slice(6))):
             roots = b""
             copies: list[Any] = []
@@ -197,16 +202,17 @@ class LeaseTotals:
                 if root is not None:
                     roots += root[:VERSION_BYTES]
                     copies.append(copy)
-            description = msgpack.encode((*columns, copies, others.get(study, ())))
+            description = msgpack.encode((*columns, copies, other_coordinators.get(study, ())))
             yield study, Total(description, 1, key, roots)
 
     def _save(self, changes: list[Change]) -> None:
+        """Subtract each changed study from its old total, and add it to its new one."""
         moved: dict[bytes, list[tuple[int, Total]]] = {}
         for change in changes:
             for sign, study in ((-1, change.old), (1, change.new)):
                 if study is not None:
                     moved.setdefault(study.description, []).append((sign, study))
-        numbers = {
+        placements = {
             description: self._add(description, studies) for description, studies in moved.items()
         }
         self._con.executemany(
@@ -215,7 +221,11 @@ class LeaseTotals:
         )
         self._con.executemany(
             "INSERT INTO summed VALUES (?, ?, ?, ?, 0)",
-            [(n, numbers[new.description], new.keys, new.roots) for n, _, new, _ in changes if new],
+            [
+                (number, placements[new.description], new.keys, new.roots)
+                for number, _, new, _ in changes
+                if new
+            ],
         )
 
     def _add(self, description: bytes, studies: list[tuple[int, Total]]) -> int | None:

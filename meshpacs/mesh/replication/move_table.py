@@ -46,7 +46,7 @@ _MAY_MOVE = (
 """SQL condition: a study has its needed copies, and is not moving."""
 
 
-class _Round(Mutable):
+class _Plan(Mutable):
     """The state of one round of planning."""
 
     members: dict[NodeId, Candidate]
@@ -54,7 +54,7 @@ class _Round(Mutable):
     owner that is online, because all of these may be filling the same room now."""
     hours: Mapping[NodeId, int]
     now_s: int
-    left: int = 0
+    moves_left: int = 0
     """How many more moves may begin."""
     offers: dict[NodeId, list[StudyHolders]] = field(default_factory=dict)
 
@@ -100,7 +100,8 @@ class MoveTable:
 
     def configure(self, *, is_on: bool, most: int) -> None:
         """Apply `copies.moves` and `copies.most`. With a `least` of 1 no study leaves its owner."""
-        self._is_on, self._most = is_on and self._table.least > 1, most
+        self._is_on = is_on and self._table.least > 1
+        self._most = most
         if not self._is_on:
             self._contacted = None
             self.displaced.clear()
@@ -109,15 +110,17 @@ class MoveTable:
         """Find out which copies make way at a member whose space was just noted."""
         if self._is_on:
             yield from self.displaced.update(member, hours, now_s)
-            known = now_s // HOUR_S, self.displaced.revision, dict(hours)
-            self._has_backlog |= known != self._contacted
-            self._contacted = known
+            situation = now_s // HOUR_S, self.displaced.revision, dict(hours)
+            if situation != self._contacted:
+                self._has_backlog = True
+            self._contacted = situation
 
     def is_too_old(self, member: Candidate, study: LeasedStudy, now_s: int) -> bool:
         """Whether a new copy at an always-on member would soon have to make way."""
         if not self._is_on or not is_always_on(member.hours):
             return False
-        day, today = self._demand.ages.day(study.study_uid), now_s // DAY_S
+        day = self._demand.ages.day(study.study_uid)
+        today = now_s // DAY_S
         if day is None or today - day <= RECENT_DAYS:
             return False
         return study.bytes > self._room(member, day, today)
@@ -151,36 +154,40 @@ class MoveTable:
         """
         if not self._is_on or self._offers.is_copying_owed():
             return {}
-        this = _Round({one.node: one for one in online if one.node in hours}, hours, now_s)
-        self._repeat_offers(this)
+        plan = _Plan(
+            {member.node: member for member in online if member.node in hours}, hours, now_s
+        )
+        self._repeat_offers(plan)
         under_way, unanswered = self._con.execute(
             "SELECT count(*), total(heard_s = 0) FROM moving CROSS JOIN studies USING (study)"
             " CROSS JOIN offers USING (study_uid) WHERE holder = target AND NOT refused"
         ).fetchone()
         # A member's reported space lacks the studies that it has not accepted yet.
         if not unanswered and 2 * under_way <= OPEN_MOVES:
-            this.left = OPEN_MOVES - under_way
-            self._extend_hours(this, since_day=this.today - RECENT_DAYS)
+            plan.moves_left = OPEN_MOVES - under_way
+            self._extend_hours(plan, since_day=plan.today - RECENT_DAYS)
             if self._has_backlog:
-                self._make_way(this)
-                self._extend_hours(this, since_day=0)
-                self._has_backlog = this.left < OPEN_MOVES - under_way
-        return {member: tuple(some) for member, some in this.offers.items()}
+                self._make_way(plan)
+                self._extend_hours(plan, since_day=0)
+                # The backlog is done once a round begins no move.
+                self._has_backlog = plan.moves_left < OPEN_MOVES - under_way
+        return {member: tuple(offers) for member, offers in plan.offers.items()}
 
-    def _repeat_offers(self, this: _Round) -> None:
+    def _repeat_offers(self, plan: _Plan) -> None:
         """Repeat the offers that are due. One that has ended needs free space at its target."""
         for target, is_open, *row in self._con.execute(
             f"SELECT target, holder IS NOT NULL, {_STUDY}"  # noqa: S608
             " FROM moving CROSS JOIN studies USING (study)"
             " LEFT JOIN offers ON (offers.study_uid, holder) = (studies.study_uid, target)"
             " WHERE holder IS NULL OR NOT refused AND (due_s <= ? OR offers.root != studies.root)",
-            (this.now_s,),
+            (plan.now_s,),
         ).fetchall():
-            study, member = LeasedStudy(*row), this.members.get(target)
+            study = LeasedStudy(*row)
+            member = plan.members.get(target)
             if member is not None and (is_open or study.bytes <= member.free_bytes):
-                self._offer(this, study, target)
+                self._offer(plan, study, target)
 
-    def _make_way(self, this: _Round) -> None:
+    def _make_way(self, plan: _Plan) -> None:
         """Begin to replace the displaced copies that are still needed, the oldest first."""
         for holder, moves, *row in self._con.execute(
             f"SELECT holder, moves, {_STUDY} FROM displaced CROSS JOIN studies USING (study)"  # noqa: S608
@@ -189,59 +196,74 @@ class MoveTable:
             " GROUP BY study ORDER BY day, study",
             self._values(),
         ).fetchall():
-            if not this.left:
+            if not plan.moves_left:
                 return
             leased = LeasedStudy(*row)
-            able = [
-                one
-                for one in self._candidates(this, leased)
-                if leased.bytes <= room_for_displaced(one)
-                and not (moves and is_always_on(one.hours))  # it must be able to leave there, too
+            candidates = [
+                member
+                for member in self._candidates(plan, leased)
+                if leased.bytes <= room_for_displaced(member)
+                # A study's last move must not end at a member where it may have to make way again.
+                and not (moves > 0 and is_always_on(member.hours))
             ]
-            study = self._demand.study(leased.study_uid, self._most, this.today)
-            if able and this.hours.keys() >= set(study.holders):
-                self._begin(this, leased, self._policy.make_way(study, holder, able, this.hours))
+            study = self._demand.study(leased.study_uid, self._most, plan.today)
+            if candidates and plan.hours.keys() >= set(study.holders):
+                self._begin(
+                    plan, leased, self._policy.make_way(study, holder, candidates, plan.hours)
+                )
 
-    def _extend_hours(self, this: _Round, *, since_day: int) -> None:
+    def _extend_hours(self, plan: _Plan, *, since_day: int) -> None:
         """Begin moves to the members that add hours, the newest studies first."""
-        own_hours, gain = this.hours.get(self._node, 0), self._policy.gain_hours
-        for member in sorted(this.members.values(), key=lambda one: -one.hours.bit_count()):
-            added = member.hours & ~own_hours
-            if added.bit_count() >= gain and self._is_allowed(member.node, self._node):
-                alike = [
-                    one for one, its in this.hours.items() if (added & ~its).bit_count() < gain
+        own_hours = plan.hours.get(self._node, 0)
+        gain = self._policy.gain_hours
+        for member in sorted(plan.members.values(), key=lambda member: -member.hours.bit_count()):
+            added_hours = member.hours & ~own_hours
+            if added_hours.bit_count() >= gain and self._is_allowed(member.node, self._node):
+                # A study at one of these nodes would gain too few hours from `member`.
+                substitutes = [
+                    node
+                    for node, hours in plan.hours.items()
+                    if (added_hours & ~hours).bit_count() < gain
                 ]
-                self._extend_to(this, member.node, [member.node, *alike], since_day)
+                self._extend_to(plan, member.node, [member.node, *substitutes], since_day)
 
     def _extend_to(
-        self, this: _Round, target: NodeId, alike: Iterable[NodeId], since_day: int
+        self, plan: _Plan, target: NodeId, substitutes: Iterable[NodeId], since_day: int
     ) -> None:
-        """Ask the policy about the studies that fit at `target`, and that none of `alike` holds.
+        """Ask the policy about moving each study that fits at `target`, the newest first.
 
-        The query leaves the others out, as a policy cannot be asked hourly about a whole archive.
+        Studies that one of the `substitutes` holds are left out by the query, as a policy cannot be
+        asked hourly about a whole archive. With a `since_day` of 0 all ages count; such a pass
+        pauses after `most_asked` studies, and the next one resumes there.
         """
-        is_backlog, asked = not since_day, 0
-        until = self._asked_until.pop(target, None) if is_backlog else None
+        is_backlog = since_day == 0
+        resume_after = self._asked_until.pop(target, None) if is_backlog else None
+        asked = 0
         for day, number, *row in self._con.execute(
             f"SELECT day, study, {_STUDY} FROM ages CROSS JOIN studies USING (study)"  # noqa: S608
             " WHERE day >= :since_day AND moves = 0 AND NOT EXISTS (SELECT 1 FROM copies"
-            f"  WHERE copies.study = studies.study AND +holder IN {listed(alike)} AND {COUNTS})"
+            f"  WHERE copies.study = studies.study AND +holder IN {listed(substitutes)}"
+            f" AND {COUNTS})"
             f" AND {_MAY_MOVE} ORDER BY day DESC, study DESC",
             self._values() | {"since_day": since_day},
         ):
-            leased, room = LeasedStudy(*row), self._room(this.members[target], day, this.today)
-            if not this.left or not room:
-                return
-            if leased.bytes > room or (until and (day, number) >= until):
+            leased = LeasedStudy(*row)
+            room = self._room(plan.members[target], day, plan.today)
+            if not plan.moves_left or not room:
+                return  # older studies never have more room
+            was_asked = resume_after is not None and (day, number) >= resume_after
+            if leased.bytes > room or was_asked:
                 continue
-            able = [
-                one
-                for one in self._candidates(this, leased)
-                if leased.bytes <= self._room(one, day, this.today)
+            # The policy may prefer another member to `target`.
+            candidates = [
+                member
+                for member in self._candidates(plan, leased)
+                if leased.bytes <= self._room(member, day, plan.today)
             ]
-            study = self._demand.study(leased.study_uid, self._most, this.today)
-            if able and this.hours.keys() >= set(study.holders):
-                self._begin(this, leased, self._policy.extend_hours(study, able, this.hours))
+            study = self._demand.study(leased.study_uid, self._most, plan.today)
+            # A study moves only if all its holders can end surplus leases.
+            if candidates and plan.hours.keys() >= set(study.holders):
+                self._begin(plan, leased, self._policy.extend_hours(study, candidates, plan.hours))
                 asked += 1
                 if is_backlog and asked >= self._most_asked:
                     self._asked_until[target] = day, number
@@ -258,7 +280,7 @@ class MoveTable:
         allowed = self._table.allowed(origin)
         return not allowed or member in allowed
 
-    def _candidates(self, this: _Round, study: LeasedStudy) -> list[Candidate]:
+    def _candidates(self, plan: _Plan, study: LeasedStudy) -> list[Candidate]:
         """The allowed members that lack a study, and have not refused it or failed its proof."""
         rows = self._con.execute(
             "SELECT holder FROM offers WHERE study_uid = ?1 UNION SELECT holder"  # noqa: S608
@@ -269,11 +291,11 @@ class MoveTable:
         settled = {holder for (holder,) in rows}
         return [
             member
-            for node, member in this.members.items()
+            for node, member in plan.members.items()
             if node not in settled and self._is_allowed(node, study.origin)
         ]
 
-    def _begin(self, this: _Round, study: LeasedStudy, target: Candidate | None) -> None:
+    def _begin(self, plan: _Plan, study: LeasedStudy, target: Candidate | None) -> None:
         """Begin a move. A study with more than `most` copies must lose its surplus ones first."""
         if target is None:
             return
@@ -287,19 +309,20 @@ class MoveTable:
             return
         self._con.execute(
             "INSERT INTO moving SELECT study, ?, ? FROM studies WHERE study_uid = ?",
-            (target.node, this.now_s, study.study_uid),
+            (target.node, plan.now_s, study.study_uid),
         )
-        this.left -= 1
-        used_bytes = target.used_bytes + study.bytes * len(this.members)
-        this.members[target.node] = replace(target, used_bytes=used_bytes)
-        self._offer(this, study, target.node)
+        plan.moves_left -= 1
+        # Every other owner that is online may be filling the same room now.
+        used_bytes = target.used_bytes + study.bytes * len(plan.members)
+        plan.members[target.node] = replace(target, used_bytes=used_bytes)
+        self._offer(plan, study, target.node)
 
-    def _offer(self, this: _Round, study: LeasedStudy, target: NodeId) -> None:
+    def _offer(self, plan: _Plan, study: LeasedStudy, target: NodeId) -> None:
         rows = self._con.execute(
             "SELECT holder FROM studies JOIN copies USING (study)"
             " WHERE study_uid = ? AND holder NOT IN gone ORDER BY holder",
             (study.study_uid,),
         )
         offer = study, tuple(NodeId(holder) for (holder,) in rows)
-        self._offers.note_offer(study, target, this.now_s)
-        this.offers.setdefault(target, []).append(offer)
+        self._offers.note_offer(study, target, plan.now_s)
+        plan.offers.setdefault(target, []).append(offer)

@@ -171,9 +171,9 @@ class OfferTable:
         ):
             open_offers[NodeId(holder)] = count
         is_idle = not open_offers
-        free = {member.node: member for member in members}
-        partners = tuple(free)
-        free = {member.node: member for member in others} | free
+        by_node = {member.node: member for member in members}
+        partners = tuple(by_node)
+        by_node = {member.node: member for member in others} | by_node
         offers: dict[NodeId, list[StudyHolders]] = {}
         unplaced = []
         deferred: dict[str, int] = {}
@@ -181,68 +181,79 @@ class OfferTable:
             study = owed.study
             if study.study_uid in postponed:
                 continue
-            offered = {
-                NodeId(holder): (root, due_s, refused)
-                for holder, root, due_s, refused in self._con.execute(
-                    "SELECT holder, root, due_s, refused FROM offers WHERE study_uid = ?",
-                    (study.study_uid,),
-                )
-            }
-            asked = [
-                holder
-                for holder, (_, _, refused) in offered.items()
-                if not refused and (not owed.allowed or holder in owed.allowed)
-            ]
-            due = [
-                holder
-                for holder in asked
-                if offered[holder][0] != study.root or offered[holder][1] <= now_s
-            ]
-            known = (*partners, *owed.users)
+            offered_to, open_count, due = self._earlier_offers(owed, now_s)
+            preferred = (*partners, *owed.users)
             if self._table.added_to(study.study_uid):  # its owner has other partners
-                known += (*owed.holders, *owed.allowed)
-            for nth in range(len(asked), owed.lacking):
-                is_needed = nth < owed.needed
+                preferred += (*owed.holders, *owed.allowed)
+
+            # Choose a holder for each lacking copy that has no open offer.
+            for position in range(open_count, owed.lacking):
+                is_needed = position < owed.needed  # to reach `least`; else it is an extra copy
                 may_overrule = places_overdue and is_needed
-                nodes = (*known, *free) if may_overrule else known
-                able = [
+                nodes = (*preferred, *by_node) if may_overrule else preferred
+                eligible = [
                     member
-                    for member in map(free.get, dict.fromkeys(nodes))
+                    for member in map(by_node.get, dict.fromkeys(nodes))
                     if member is not None
-                    and member.node not in offered
+                    and member.node not in offered_to
                     and owed.can_get(member.node)
                     and (member.node == self._node or not owed.fetch_back)
                     and open_offers[member.node] < OPEN_OFFERS
                     and (is_needed or _takes_extra(member, study))
                 ]
                 too_old = {
-                    one.node
-                    for one in able
-                    if one.node not in (self._node, *owed.holders) and is_too_old(one, study, now_s)
+                    member.node
+                    for member in eligible
+                    if member.node not in (self._node, *owed.holders)
+                    and is_too_old(member, study, now_s)
                 }
-                candidates = [one for one in able if one.node in known] if may_overrule else able
+                candidates = eligible
+                if may_overrule:  # only the default policy may choose among all members
+                    candidates = [member for member in eligible if member.node in preferred]
                 chosen = self._choose(self._policy, owed, candidates, too_old, hours)
                 if chosen is None and may_overrule:
+                    # The policy defers a needed copy. It may do so only for a while.
                     since_s = deferred[study.study_uid] = self._deferred_since(study.study_uid)
                     is_stuck = is_idle and len(deferred) > MAX_DEFERRED
                     if is_stuck or abs(now_s - since_s) >= DEFERRED_S:
-                        chosen = self._choose(POLICY, owed, able, too_old, hours)
+                        chosen = self._choose(POLICY, owed, eligible, too_old, hours)
                 if chosen is None:
                     if is_needed:
                         unplaced.append(owed)
                     break
-                offered[chosen.node] = (study.root, now_s, 0)
+                # The following choices must see this offer, and the space that it takes.
+                offered_to.add(chosen.node)
                 open_offers[chosen.node] += 1
-                free[chosen.node] = replace(chosen, used_bytes=chosen.used_bytes + study.bytes)
+                by_node[chosen.node] = replace(chosen, used_bytes=chosen.used_bytes + study.bytes)
                 due.append(chosen.node)
             for holder in due:
                 self.note_offer(study, holder, now_s)
                 offers.setdefault(holder, []).append((study, owed.holders))
         self._deferred = deferred
-        for holder, owed in self._ask_for_space(unplaced, free.values()):
+        for holder, owed in self._ask_for_space(unplaced, by_node.values()):
             self.note_offer(owed.study, holder, now_s)
             offers.setdefault(holder, []).append((owed.study, owed.holders))
-        return {holder: tuple(some) for holder, some in offers.items()}
+        return {holder: tuple(studies) for holder, studies in offers.items()}
+
+    def _earlier_offers(self, owed: OwedStudy, now_s: int) -> tuple[set[NodeId], int, list[NodeId]]:
+        """Return who was offered a study, how many offers are open, and who is to be asked again.
+
+        An open offer is repeated when it is due, or at once if the study has changed.
+        """
+        offered_to: set[NodeId] = set()
+        open_count = 0
+        due: list[NodeId] = []
+        for holder, root, due_s, refused in self._con.execute(
+            "SELECT holder, root, due_s, refused FROM offers WHERE study_uid = ?",
+            (owed.study.study_uid,),
+        ):
+            offered_to.add(holder)
+            if refused or (owed.allowed and holder not in owed.allowed):
+                continue
+            open_count += 1
+            if root != owed.study.root or due_s <= now_s:
+                due.append(holder)
+        return offered_to, open_count, due
 
     def note_offer(self, study: LeasedStudy, holder: NodeId, now_s: int) -> None:
         """Record that a study is offered to a member, or offered again."""
@@ -274,12 +285,14 @@ class OfferTable:
             " (SELECT study_uid FROM moving CROSS JOIN studies USING (study) WHERE NOT lacking)"
         )
         busy = {holder for (holder,) in rows}
-        left = sorted(unplaced, key=lambda owed: owed.study.bytes)
-        for member in (one for one in members if one.node not in busy):
-            for owed in left:
+        studies = sorted(unplaced, key=lambda owed: owed.study.bytes)
+        for member in members:
+            if member.node in busy:
+                continue
+            for owed in studies:
                 could_fit = member.free_bytes <= owed.study.bytes <= member.offered_bytes
                 if could_fit and owed.can_get(member.node):
-                    left.remove(owed)  # one member at a time, as it may accept
+                    studies.remove(owed)  # one member at a time, as it may accept
                     yield member.node, owed
                     break
 
@@ -287,7 +300,7 @@ class OfferTable:
         self,
         policy: Policy,
         owed: OwedStudy,
-        able: Collection[Candidate],
+        candidates: Collection[Candidate],
         too_old: Collection[NodeId],
         hours: Mapping[NodeId, int],
     ) -> Candidate | None:
@@ -295,17 +308,21 @@ class OfferTable:
 
         The members for which the study is `too_old` come last.
         """
-        covered = [hours.get(holder, 0) for holder in owed.settled]
+        holders_hours = [hours.get(holder, 0) for holder in owed.settled]
 
-        def among(some: Collection[Candidate]) -> Candidate | None:
-            first = [one for one in some if one.node == self._node or one.node in owed.holders]
-            users = [one for one in some if one.node in owed.users]
-            return choose_holder(first, covered, 0) or policy.place_copy(
-                some, users, owed.cached, covered, owed.study.bytes
+        def choose_among(group: Collection[Candidate]) -> Candidate | None:
+            former_holders = [
+                member
+                for member in group
+                if member.node == self._node or member.node in owed.holders
+            ]
+            users = [member for member in group if member.node in owed.users]
+            return choose_holder(former_holders, holders_hours, 0) or policy.place_copy(
+                group, users, owed.cached, holders_hours, owed.study.bytes
             )
 
-        chosen = among([one for one in able if one.node not in too_old])
-        return among(able) if chosen is None and too_old else chosen
+        chosen = choose_among([member for member in candidates if member.node not in too_old])
+        return choose_among(candidates) if chosen is None and too_old else chosen
 
     def _deferred_since(self, study_uid: str) -> int:
         """When a study began to wait: its last change before the policy first deferred it.
@@ -339,16 +356,16 @@ class OfferTable:
         self, holder: NodeId, answers: Iterable[tuple[str, OfferAnswer]], now_s: int
     ) -> bool:
         """Record a member's answers to offers; return whether it has refused any study."""
-        refused = False
+        has_refused = False
         for study_uid, answer in answers:
-            no = answer in {OfferAnswer.NO_SPACE, OfferAnswer.REFUSED}
-            refused = refused or no
+            is_refusal = answer in {OfferAnswer.NO_SPACE, OfferAnswer.REFUSED}
+            has_refused = has_refused or is_refusal
             self._con.execute(
                 "UPDATE offers SET heard_s = ?1, refused = ?2, due_s = ?1 + ?3"
                 " WHERE study_uid = ?4 AND holder = ?5",
-                (now_s, no, REFUSED_S if no else ASK_AGAIN_S, study_uid, holder),
+                (now_s, is_refusal, REFUSED_S if is_refusal else ASK_AGAIN_S, study_uid, holder),
             )
-        return refused
+        return has_refused
 
     def offers_unanswered(self, holder: NodeId, now_s: int) -> None:
         """Note that a member cannot be reached. It gets no study that it has not accepted yet."""
@@ -400,18 +417,18 @@ class OfferTable:
         ).fetchone()
         return int(size)
 
-    def _await_space(self, sizes: Collection[int], free: int, now_s: int) -> None:
+    def _await_space(self, sizes: Collection[int], free_bytes: int, now_s: int) -> None:
         """Claim space for the largest of these refused studies that extra copies keep out.
 
         Only coordinators know their `least`, so any third copy may be an extra one.
         """
-        (extra,) = self._con.execute(
+        (extra_bytes,) = self._con.execute(
             "SELECT coalesce(sum(size), 0) FROM copies JOIN studies USING (study)"
             " WHERE holder = ?1 AND decider != ?1 AND (leaving OR ?2 <"
             " (SELECT count(*) FROM copies AS others WHERE others.study = studies.study))",
             (self._node, min(2, self._table.least)),
         ).fetchone()
-        size = max((size for size in sizes if size <= free + extra), default=0)
+        size = max((size for size in sizes if size <= free_bytes + extra_bytes), default=0)
         if size and size >= self.awaited_bytes(now_s):
             self._con.execute("DELETE FROM awaited")
             self._con.execute("INSERT INTO awaited VALUES (?, ?)", (size, now_s))
@@ -444,10 +461,10 @@ class OfferTable:
         accepted = self.accepted(study_uid)
         if accepted is None or accepted.offerer == self._node:  # it repairs its own copy
             return True
-        added = size - self._known_bytes(study_uid)
-        if added > max(0, offered_bytes - self.held_bytes()):
+        added_bytes = size - self._known_bytes(study_uid)
+        if added_bytes > max(0, offered_bytes - self.held_bytes()):
             return False
-        if added > 0:
+        if added_bytes > 0:
             self._con.execute(
                 "UPDATE accepted SET bytes = ? WHERE study_uid = ?", (size, study_uid)
             )
@@ -466,11 +483,12 @@ class OfferTable:
         `offerer` is this node itself if its own copy is damaged. `refused` has the answer for
         studies that must not be copied now.
         """
-        free = offered_bytes - self.held_bytes()
+        free_bytes = offered_bytes - self.held_bytes()
         (waiting,) = self._con.execute(
             "SELECT count(*) FROM accepted WHERE offerer = ?", (offerer,)
         ).fetchone()
-        answers, too_large = [], []
+        answers = []
+        too_large = []
         for place, offer in enumerate(offers):
             study, _ = offer
             copy = self._con.execute(
@@ -478,30 +496,32 @@ class OfferTable:
                 " WHERE study_uid = ? AND holder = ?",
                 (study.study_uid, self._node),
             ).fetchone()
-            added = max(0, study.bytes - self._known_bytes(study.study_uid))
-            new = self.accepted(study.study_uid) is None
+            added_bytes = max(0, study.bytes - self._known_bytes(study.study_uid))
+            is_new = self.accepted(study.study_uid) is None
+            lacks_space = added_bytes > max(0, free_bytes)
+            is_queue_full = is_new and waiting >= MAX_ACCEPTED_PER_MEMBER
             allowed = self._table.allowed(study.origin)
             if allowed and self._node not in allowed:
                 answers.append(OfferAnswer.REFUSED)
-            elif copy == (study.root, 0):
+            elif copy == (study.root, 0):  # this version is here, and its lease is not ending
                 self._table.lease_version(offerer, study)
                 answers.append(OfferAnswer.HELD)
             elif study.study_uid in refused:
                 answers.append(refused[study.study_uid])
-            elif offerer != self._node and (
-                added > max(0, free) or (new and waiting >= MAX_ACCEPTED_PER_MEMBER)
-            ):
+            elif offerer != self._node and (lacks_space or is_queue_full):
                 answers.append(OfferAnswer.NO_SPACE)
-                if added > max(0, free):
-                    too_large.append(added)
+                if lacks_space:
+                    too_large.append(added_bytes)
             else:
-                free -= added
-                waiting += new
+                free_bytes -= added_bytes
+                if is_new:
+                    waiting += 1
                 self.accept(offer, offerer, place, now_s)
-                self._con.execute("DELETE FROM awaited WHERE bytes <= ?", (added,))
+                # A study of this size has fitted, so a claim for no more than that has ended.
+                self._con.execute("DELETE FROM awaited WHERE bytes <= ?", (added_bytes,))
                 answers.append(OfferAnswer.ACCEPTED)
         if too_large:
-            self._await_space(too_large, free, now_s)
+            self._await_space(too_large, free_bytes, now_s)
         return tuple(answers)
 
     def accept(self, offer: StudyHolders, offerer: NodeId, place: int, now_s: int) -> None:
@@ -534,8 +554,8 @@ class OfferTable:
 
         `held` is the version in the archive, which may have more instances than the accepted one.
         """
-        more = held.instances > done.study.instances
-        copy = held if more else replace(done.study, bytes=held.bytes)
+        has_grown = held.instances > done.study.instances
+        copy = held if has_grown else replace(done.study, bytes=held.bytes)
         self._table.hold_offered(copy, done.offerer, done.holders, now_s)
         self._con.execute(
             "DELETE FROM accepted WHERE study_uid = ? AND root = ?",

@@ -48,13 +48,17 @@ def choose_holder(
     `holders_hours` are the usual hours of the study's current holders.
     """
     covered = union(holders_hours)
-    able = [one for one in candidates if one.free_bytes > size_bytes]
-    if not able:
+    with_room = [member for member in candidates if member.free_bytes > size_bytes]
+    if not with_room:
         return None
-    coverage = [(covered | one.hours).bit_count() for one in able]
+    coverage = [(covered | member.hours).bit_count() for member in with_room]
     enough = NEARLY_BEST * max(coverage)
-    good = [one for one, hours in zip(able, coverage, strict=True) if hours >= enough]
-    return min(good, key=lambda one: (one.used_bytes / one.offered_bytes, one.node))
+    shortlist = [
+        member for member, hours in zip(with_room, coverage, strict=True) if hours >= enough
+    ]
+    return min(
+        shortlist, key=lambda member: (member.used_bytes / member.offered_bytes, member.node)
+    )
 
 
 def union(all_hours: Iterable[int]) -> int:

@@ -81,7 +81,8 @@ class Policy:
         """
         exact = self.per_root * math.sqrt(study.demand)
         wanted = math.ceil(min(exact, study.demand))  # one user needs no second copy
-        return max(wanted, study.wanted) if exact > LOWER_BELOW * (study.wanted - 1) else wanted
+        is_within_hysteresis = exact > LOWER_BELOW * (study.wanted - 1)
+        return max(wanted, study.wanted) if is_within_hysteresis else wanted
 
     def choose_partners(
         self, node: NodeId, hours: int, members: Mapping[NodeId, int]
@@ -91,10 +92,19 @@ class Policy:
         The caller leaves out members that are gone, away or nearly full, so that others take their
         places.
         """
-        coverage = {one: (hours | its).bit_count() for one, its in members.items() if one != node}
-        best = sorted(coverage.values(), reverse=True)[:PARTNERS]
-        good = [one for one, covered in coverage.items() if covered >= NEARLY_BEST * best[-1]]
-        return nlargest(PARTNERS, good, key=lambda one: hashlib.sha256(node + one).digest())
+        joint_hours = {
+            member: (hours | member_hours).bit_count()
+            for member, member_hours in members.items()
+            if member != node
+        }
+        top_counts = sorted(joint_hours.values(), reverse=True)[:PARTNERS]
+        shortlist = [
+            member for member, count in joint_hours.items() if count >= NEARLY_BEST * top_counts[-1]
+        ]
+        # The hash keeps a node's choice stable, and makes different nodes choose differently.
+        return nlargest(
+            PARTNERS, shortlist, key=lambda member: hashlib.sha256(node + member).digest()
+        )
 
     def place_copy(
         self,
@@ -106,23 +116,25 @@ class Policy:
     ) -> Candidate | None:
         """Choose the holder of a study's next copy; None if no candidate can take it.
 
-        `users` have used the study, and those in `cached` have all of it. These come first, as
-        their leases cost no transfer. A user that would need a transfer and adds no online hours is
-        passed over for a partner that does add some.
+        `users` are the candidates that have used the study, and the nodes in `cached` have all of
+        it. Hours are bit masks of the hours of a week in which a member is usually online.
+
+        The first of the groups below in which a member has room gets the copy. Within a group,
+        `choose_holder` takes the emptiest of the members that add the most hours, or nearly so.
         """
-        with_copy = [one for one in users if one.node in cached]
-        if (chosen := choose_holder(with_copy, holders_hours, size_bytes)) is not None:
-            return chosen
-        covered = union(holders_hours)
-        adding = [one for one in users if one.hours & ~covered]
-        for some in (
-            adding,
-            [one for one in candidates if one.hours & ~covered] if users else (),
-            users,
-        ):
-            if (chosen := choose_holder(some, holders_hours, size_bytes)) is not None:
-                return chosen
-        return choose_holder(candidates, holders_hours, size_bytes)
+        if not users:
+            return choose_holder(candidates, holders_hours, size_bytes)
+        uncovered_hours = ~union(holders_hours)
+        # A cached copy only needs a lease, and costs no transfer.
+        users_with_cache = (user for user in users if user.node in cached)
+        # A transfer should make the study available for longer, if possible where it is used.
+        users_adding_hours = (user for user in users if user.hours & uncovered_hours)
+        members_adding_hours = (member for member in candidates if member.hours & uncovered_hours)
+        groups = (users_with_cache, users_adding_hours, members_adding_hours, users, candidates)
+        for group in groups:
+            if (holder := choose_holder(group, holders_hours, size_bytes)) is not None:
+                return holder
+        return None
 
     def extend_hours(
         self, study: Study, candidates: Collection[Candidate], hours: Mapping[NodeId, int]
@@ -132,7 +144,7 @@ class Policy:
         The study has its wanted copies, and all `candidates` have room for it. `hours` has the
         usual hours of the members. None leaves the study where it is.
         """
-        return self._adding_hours(candidates, union(hours[one] for one in study.holders))
+        return self._adding_hours(candidates, union(hours[holder] for holder in study.holders))
 
     def make_way(
         self,
@@ -146,15 +158,18 @@ class Policy:
         Another always-on member gets the copy only if the study needs its hours. None leaves the
         copy where it is.
         """
-        staying = union(hours[one] for one in study.holders if one != holder)
-        closing = [one for one in candidates if not is_always_on(one.hours)]
-        return self._adding_hours(candidates, staying) or choose_holder(closing, [staying], 0)
+        covered = union(hours[node] for node in study.holders if node != holder)
+        part_timers = [member for member in candidates if not is_always_on(member.hours)]
+        return self._adding_hours(candidates, covered) or choose_holder(part_timers, [covered], 0)
 
     def _adding_hours(self, candidates: Collection[Candidate], covered: int) -> Candidate | None:
-        adding = [
-            one for one in candidates if (one.hours & ~covered).bit_count() >= self.gain_hours
+        """Choose among the candidates that add at least `gain_hours` to the `covered` hours."""
+        members = [
+            member
+            for member in candidates
+            if (member.hours & ~covered).bit_count() >= self.gain_hours
         ]
-        return choose_holder(adding, [covered], 0)
+        return choose_holder(members, [covered], 0)
 
     def choose_surplus(
         self,
@@ -168,16 +183,19 @@ class Policy:
         `holders` has their usual hours, and `staying_hours` are the owner's. The choice loses the
         fewest online hours. Among equal holders a user goes first, as it keeps a cached copy.
         """
-        left, chosen = dict(holders), list[NodeId]()
+        remaining = dict(holders)
+        surplus: list[NodeId] = []
 
-        def rank(node: NodeId) -> tuple[int, bool, NodeId]:
-            others = union(hours for one, hours in left.items() if one != node)
-            return (staying_hours | others).bit_count(), node in users, node
+        def dispensability(node: NodeId) -> tuple[int, bool, NodeId]:
+            others_hours = union(hours for holder, hours in remaining.items() if holder != node)
+            return (staying_hours | others_hours).bit_count(), node in users, node
 
-        while left and len(chosen) < count:
-            chosen.append(max(left, key=rank))
-            del left[chosen[-1]]
-        return chosen
+        # One at a time: of two holders with the same hours either is dispensable, but not both.
+        while remaining and len(surplus) < count:
+            holder = max(remaining, key=dispensability)
+            surplus.append(holder)
+            del remaining[holder]
+        return surplus
 
     def drop_order(self, cached: Iterable[CachedCopy]) -> Iterable[CachedCopy]:
         """Return the order in which a full cache drops copies. `cached` is in LRU order."""

@@ -80,7 +80,8 @@ class OwnHours:
             return
         if shift := self._clock_change(hour):
             self.shares = self.shares[shift:] + self.shares[:shift]
-        before, self.last_hour = self.last_hour, hour
+        before = self.last_hour
+        self.last_hour = hour
         if before:
             for missed in range(max(before + 1, hour - WEEK), hour):
                 self._learn(missed, 0.0)

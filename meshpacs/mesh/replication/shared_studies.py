@@ -100,7 +100,11 @@ class _Role(NamedTuple):
 
     def kept_for(self) -> list[NodeId]:
         """The other owners that have a lease from this node."""
-        return [n for n, side in self.shares if side is _Side.HOLDS and self.keeper is not None]
+        return [
+            member
+            for member, side in self.shares
+            if side is _Side.HOLDS and self.keeper is not None
+        ]
 
 
 _RoleOf = Callable[[Total], _Role | None]
@@ -165,9 +169,10 @@ class SharedStudies:
             old = self._terms(change.study, change.old, role_of)
             new = self._terms(change.study, change.new, role_of)
             for share, key in old | new:
-                versions = old.get((share, key)), new.get((share, key))
-                if versions[0] != versions[1]:
-                    added.setdefault(share, []).append((change.study, key, *versions))
+                before = old.get((share, key))
+                after = new.get((share, key))
+                if before != after:
+                    added.setdefault(share, []).append((change.study, key, before, after))
         for (member, side), entries in added.items():
             (last,) = self._con.execute(
                 "SELECT coalesce(max(entry), 0) FROM term_history WHERE member = ? AND side = ?",
@@ -175,7 +180,7 @@ class SharedStudies:
             ).fetchone()
             self._con.executemany(
                 "INSERT INTO term_history VALUES (?, ?, ?, ?, ?, ?, ?, 0)",
-                [(member, side, at, *entry) for at, entry in enumerate(entries, last + 1)],
+                [(member, side, number, *entry) for number, entry in enumerate(entries, last + 1)],
             )
             self._con.execute(
                 "DELETE FROM term_history WHERE member = ? AND side = ? AND entry <= ?",
@@ -204,7 +209,8 @@ class SharedStudies:
 
     def _amendment(self, member: NodeId, *, with_orphans: bool) -> int:
         """The difference between a sum of this node's versions and of those leased to a member."""
-        difference, role_of = 0, self._roles()
+        difference = 0
+        role_of = self._roles()
         for number, root in self._con.execute(
             "SELECT study, root FROM leased_versions WHERE coordinator = ?", (member,)
         ):
@@ -225,32 +231,48 @@ class SharedStudies:
 
     def _roles(self) -> _RoleOf:
         """A function that gives the present roles; None without a lease here, or if restricted."""
-        node, members = self._node, self._members
-        owner_of, allowed = cache(self._table.owner_of), cache(self._table.allowed)
+        node = self._node
+        members = self._members
+        owner_of = cache(self._table.owner_of)
+        allowed = cache(self._table.allowed)
         roles: dict[bytes, _Role] = {}
 
         def role_of(total: Total) -> _Role | None:
             if known := roles.get(total.description):
                 return known
-            placed = total.placement
-            copies = {copy.holder: copy for copy in placed.copies if not copy.leaving}
-            if copies.pop(node, None) is None or placed.wanted == RESTRICTED:
+            placement = total.placement
+            copies = {copy.holder: copy for copy in placement.copies if not copy.leaving}
+            if copies.pop(node, None) is None or placement.wanted == RESTRICTED:
                 return None
-            owner, may_hold = owner_of(placed.origin), allowed(placed.origin) or copies
-            holds_for = [*placed.other_coordinators]
+            owner = owner_of(placement.origin)
+            may_hold = allowed(placement.origin) or copies
+            holds_for = [*placement.other_coordinators]
             keeper: NodeId | None = owner
             shares: dict[_Share, NodeId] = {}
             if owner == node:
-                shares = {(n, _Side.OWNS): n for n, copy in copies.items() if copy.is_contained}
+                # This node's own study.
+                shares = {
+                    (holder, _Side.OWNS): holder
+                    for holder, copy in copies.items()
+                    if copy.is_contained
+                }
             elif owner in copies and (members is None or owner in members):
+                # A copy for an owner that still has the study.
                 holds_for.append(owner)
-            elif further := [n for n in holds_for if n in copies and n in (members or copies)]:
-                keeper = further[0]  # it has added to the study, and has named the holders
+            elif co_owners := [
+                member for member in holds_for if member in copies and member in (members or copies)
+            ]:
+                # A copy for a further owner, which has added to the study and named the holders.
+                keeper = co_owners[0]
             else:
+                # An orphan, which the holders confirm to each other.
                 keeper = None
                 holds_for += copies
             shares |= {(member, _Side.HOLDS): node for member in holds_for}
-            others = {n: c.has_all and not c.failed and n in may_hold for n, c in copies.items()}
+            others = {
+                holder: copy.has_all and not copy.failed and holder in may_hold
+                for holder, copy in copies.items()
+            }
             return roles.setdefault(total.description, _Role(keeper, others, shares))
 
         return role_of
@@ -285,16 +307,20 @@ class SharedStudies:
         role_of = self._roles()
         totals = [(total, role) for total in self.totals() if (role := role_of(total))]
         digests: dict[NodeId, _Digests] = {}
+        # The empty set counts the studies that no other member can confirm.
         sets = Counter[tuple[NodeId, ...]]({(): unaccounted + self._leaving_orphans(members)})
+        # Own studies and orphans go into the sets, and into the digests of their holders.
         for total, role in totals:
             if role.keeper not in (None, self._node):
                 continue
-            others, versions = [n for n in role.others if n in members], total.versions()
+            others = [node for node in role.others if node in members]
+            versions = total.versions()
             sets[tuple(node for node in others if role.others[node])] += total.studies
             for node in others:
                 of_member = digests.setdefault(node, _Digests())
                 of_member.uids ^= total.keys
                 of_member.versions ^= versions[node]
+        # Copies for others go into the digest `kept` of their owner, if it can still be named.
         for total, role in totals:
             for owner in filter(members.__contains__, role.kept_for()):
                 if owner in digests or len(digests) < holder_sets.MOST_PARTNERS:
@@ -318,17 +344,17 @@ class SharedStudies:
             )
             for node, sums in digests.items()
         )  # fmt: skip
-        masks = holder_sets.as_masks(+sets, [*digests])
+        masks = holder_sets.as_masks(+sets, list(digests))  # the plus drops sets without studies
         return HolderSets(made_s, stopped, corrections, partners, masks)
 
     def _leaving_orphans(self, members: Collection[NodeId]) -> int:
         """Count the orphans whose lease here is ending. No other holder has them in a digest."""
         count = 0
         for total in self._totals.all():
-            placed = total.placement
-            leaving = {copy.holder: copy.leaving for copy in placed.copies}
+            placement = total.placement
+            leaving = {copy.holder: copy.leaving for copy in placement.copies}
             if leaving.get(self._node):
-                owner = self._table.owner_of(placed.origin)
+                owner = self._table.owner_of(placement.origin)
                 if owner not in members or owner not in leaving:
                     count += total.studies
         return count
@@ -337,11 +363,11 @@ class SharedStudies:
         """By owner, the digest of the ending leases of studies that no third member holds."""
         digests: dict[NodeId, int] = {}
         for total in self._totals.all():
-            placed = total.placement
-            owner = self._table.owner_of(placed.origin)
-            staying = [copy.holder for copy in placed.copies if not copy.leaving]
+            placement = total.placement
+            owner = self._table.owner_of(placement.origin)
+            staying = [copy.holder for copy in placement.copies if not copy.leaving]
             is_last = staying == [owner] and owner != self._node and owner in members
-            if is_last and placed.wanted != RESTRICTED:
+            if is_last and placement.wanted != RESTRICTED:
                 digests[owner] = digests.get(owner, 0) ^ total.versions().get(self._node, 0)
         return digests
 
@@ -371,6 +397,7 @@ class SharedStudies:
     def _vouched(
         self, holder: NodeId, stated: HolderSets | None, totals: list[tuple[Total, _Role]]
     ) -> int:
+        """The digest of a holder's copies for which this node has all studies; 0 for none."""
         present = _sum(totals, (holder, _Side.OWNS)).versions
         entry = stated.partner(self._node) if stated is not None and stated.stopped else None
         if entry is not None and self._owns(holder, stated=entry.kept, present=present):
@@ -435,7 +462,8 @@ class SharedStudies:
 
         With `by_uid` any version counts, as the studies of a running member may have grown.
         """
-        share, role_of = (absent, _Side.HOLDS), self._roles()
+        share = (absent, _Side.HOLDS)
+        role_of = self._roles()
         if not (stated := entry.uids if by_uid else entry.versions):
             return []
         present = _sum(totals, share)
@@ -444,14 +472,18 @@ class SharedStudies:
         if (undone := self._undo(share, difference, by_uid=by_uid)) is None:
             return None
         former, later = undone
+        # A study whose term has changed since the statement must still have all its instances.
         if not all(self._has(change, None if by_uid else term) for term, change in former.items()):
             return None
         studies = {change.study for change in former.values()}
+        # No withheld study may be among the stated ones.
         for uid in withheld:
-            for (n,) in self._con.execute("SELECT study FROM studies WHERE study_uid = ?", (uid,)):
-                terms = self._terms(n, self._totals.of_study(n), role_of)
+            for (number,) in self._con.execute(
+                "SELECT study FROM studies WHERE study_uid = ?", (uid,)
+            ):
+                terms = self._terms(number, self._totals.of_study(number), role_of)
                 is_shared = any(term_share == share for term_share, _ in terms)
-                if n in studies or (is_shared and n not in later):
+                if number in studies or (is_shared and number not in later):
                     return None
         owned = (
             total for total, role in totals if share in role.shares and role.keeper == self._node
@@ -496,11 +528,13 @@ class SharedStudies:
             " WHERE member = ? AND side = ? ORDER BY entry DESC",
             share,
         )
-        if (
-            terms := _terms_with_sum(difference, [*map(_Entry._make, rows)], by_uid=by_uid)
-        ) is None:
+        history = [_Entry._make(row) for row in rows]
+        terms = _terms_with_sum(difference, history, by_uid=by_uid)
+        if terms is None:
             return None
-        former, later, role_of = {}, set(), self._roles()
+        former = {}
+        later = set()
+        role_of = self._roles()
         for term, entry in terms.items():
             present = self._terms(entry.study, self._totals.of_study(entry.study), role_of)
             version = present.get((share, entry.key))
@@ -515,8 +549,8 @@ class SharedStudies:
         study = self._totals.of_study(entry.study)
         if study is None or study.keys != entry.key or study.placement.wanted == RESTRICTED:
             return False
-        own = study.versions().get(self._node)
-        return own is not None and (version in (None, own) or not entry.shrunk)
+        own_version = study.versions().get(self._node)
+        return own_version is not None and (version in (None, own_version) or not entry.shrunk)
 
 
 def _sum(totals: Iterable[tuple[Total, _Role]], share: _Share) -> _Digests:
@@ -538,10 +572,16 @@ def _terms_with_sum(
     """
 
     def terms(entry: _Entry) -> list[int]:
-        return [entry.key if by_uid else v for v in (entry.old, entry.new) if v is not None]
+        return [
+            entry.key if by_uid else version
+            for version in (entry.old, entry.new)
+            if version is not None
+        ]
 
     def counts_by_sum(entries: list[_Entry]) -> dict[int, int]:
-        counts, total = {0: 0}, 0
+        """For each sum of some first entries, the smallest number of them that gives it."""
+        counts = {0: 0}
+        total = 0
         for count, entry in enumerate(entries, 1):
             for term in terms(entry):
                 total ^= term
