@@ -91,7 +91,11 @@ class PendingQuery(Component):
 
     def add_rows(self, holder: NodeId, rows: tuple[Row, ...]) -> None:
         has = self._has_recent_keys
-        if rows and has and (holder in self._outdated() or not all(has(r.record) for r in rows)):
+        if (
+            rows
+            and has
+            and (holder in self._outdated() or not all(has(row.record) for row in rows))
+        ):
             self._ignoring.add(holder)
             rows = ()
         self._rows[holder] = self._rows.get(holder, ()) + rows
@@ -101,8 +105,10 @@ class PendingQuery(Component):
         """End the query with its final report."""
         if self._ignoring:
             members = (
-                replace(m, status=Status.UNSUPPORTED, rows=0) if m.node in self._ignoring else m
-                for m in report.members
+                replace(answer, status=Status.UNSUPPORTED, rows=0)
+                if answer.node in self._ignoring
+                else answer
+                for answer in report.members
             )
             report = replace(report, members=tuple(members))
         if self._limits is not None and not self._has_found_its_studies():
@@ -116,7 +122,9 @@ class PendingQuery(Component):
         Then no owner's list of readers can have hidden a match.
         """
         wanted = exact_values(self.query, STUDY_INSTANCE_UID)
-        found = (s.study_uid for rows in self._rows.values() for row in rows for s in row.studies)
+        found = (
+            study.study_uid for rows in self._rows.values() for row in rows for study in row.studies
+        )
         return bool(wanted) and {*wanted} <= {*found}
 
     def stop(self) -> None:
@@ -179,7 +187,8 @@ class PendingQuery(Component):
                 "The node is stopping; the query has no answer.", "Ask again once it is up."
             )
         if (explain := self._explain) is not None:
-            self._report, self._explain = await explain(self._report), None
+            self._report = await explain(self._report)
+            self._explain = None
         return self._rows, self._report
 
     async def result(self) -> QueryResult:
@@ -226,7 +235,7 @@ async def merge_answers(
         matches = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
     else:
         matches = work()
-    cut = report is not None and any(m.status is Status.TRUNCATED for m in report.members)
+    cut = report is not None and any(answer.status is Status.TRUNCATED for answer in report.members)
     return QueryResult(
         matches=matches,
         report=report,

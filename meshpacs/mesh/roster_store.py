@@ -184,8 +184,8 @@ def with_kinds(
     """Roster items as the records of a `RosterLog`."""
     return [
         (kind, signed)
-        for kind, some in zip(KINDS, (entries, admissions, records), strict=True)
-        for signed in some
+        for kind, items in zip(KINDS, (entries, admissions, records), strict=True)
+        for signed in items
     ]
 
 
@@ -261,8 +261,10 @@ class RosterStore(Component):
             await self._change.wait()
             self._change = trio.Event()
             changes = self._changes
-            records, self._records = self._records, []
-            boots, self._boots = self._boots, {}
+            records = self._records
+            self._records = []
+            boots = self._boots
+            self._boots = {}
             try:
                 await trio.to_thread.run_sync(self._write, records, boots)
             except (OSError, MeshError) as error:

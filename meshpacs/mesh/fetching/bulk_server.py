@@ -220,7 +220,8 @@ async def answer_requests(
         PeerFault: a request is invalid.
         MeshError: the source cannot be read.
     """
-    activity, compressor = _Activity(), Compressor(codecs or Codecs())
+    activity = _Activity()
+    compressor = Compressor(codecs or Codecs())
     request_in, requests = trio.open_memory_channel[Message](REQUESTS_WAITING)
     answer_in, answers = trio.open_memory_channel[list[Message]](0)
     with ungrouped():
@@ -352,7 +353,9 @@ def _manifest_messages(
             yield Manifests(
                 request, study, (*ready, signed[at : at + free]), more=True, unfinished=True
             )
-            ready, at, free = [], at + free, limits.LEAF_BYTES
+            ready = []
+            at += free
+            free = limits.LEAF_BYTES
         ready.append(signed[at:])
         free -= len(signed) - at
     yield Manifests(
@@ -387,7 +390,8 @@ class _RequestedChunks:
 
     def answers(self, request: int, found: Sequence[FoundChunk]) -> Iterator[Message]:
         """The answers for the first chunks that `next` has returned."""
-        done, self._pending = self._pending[: len(found)], self._pending[len(found) :]
+        done = self._pending[: len(found)]
+        self._pending = self._pending[len(found) :]
         for (number, root, index), data in zip(done, found, strict=True):
             if number in self._missing:
                 continue
@@ -405,7 +409,8 @@ async def _send_answers(
         for messages in _writes(batch):
             await link.send(*messages)
             activity.note()
-        activity.open -= not batch
+        if not batch:
+            activity.open -= 1
 
 
 def _writes(batch: Sequence[Message]) -> Iterator[list[Message]]:
@@ -416,7 +421,8 @@ def _writes(batch: Sequence[Message]) -> Iterator[list[Message]]:
         size = len(message.data) if isinstance(message, Chunk) else 0
         if messages and size > free:
             yield messages
-            messages, free = [], WRITE_BYTES
+            messages = []
+            free = WRITE_BYTES
         messages.append(message)
         free -= size
     if messages:

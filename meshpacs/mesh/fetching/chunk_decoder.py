@@ -54,11 +54,13 @@ class ChunkDecoder:
         Call this in the order of arrival, and call `checked` afterwards. The returned function
         raises the errors of `Codecs.decode`.
         """
-        key, size = (holder, chunk.root, chunk.index), entry.leaf_bytes(chunk.index)
+        key = (holder, chunk.root, chunk.index)
+        size = entry.leaf_bytes(chunk.index)
         series = 0 if chunk.index else self.series(entry)
         dictionary = None
         if chunk.codec == Codec.DICTIONARY:
-            dictionary, self._excused[key] = table.get(series), chunk.codec
+            dictionary = table.get(series)
+            self._excused[key] = chunk.codec
         elif table.takes(series, size):
             table.add(series, size, new := ReceivedDictionary())
             self._unverified[key].append(new)

@@ -83,7 +83,7 @@ def competing_parts(
         return {}
     listed = {entry.sop_uid for manifest in newest.values() for entry in manifest.entries}
     parts = {}
-    for other in sorted(others, key=lambda each: -each.version):
+    for other in sorted(others, key=lambda manifest: -manifest.version):
         # Their new owner may have erased these series, which this version's marks do not show.
         given_away = _added_series(newest[other.origin]) - _added_series(other)
         entries = tuple(
@@ -112,7 +112,9 @@ def counting_parts(
 def joined(newest: Manifest, part: Manifest) -> Manifest:
     """A manifest with the entries and marks of one of its `competing_parts`. It is not signed."""
     marks = {
-        addition.series_uid: addition for one in (part, newest) for addition in one.additions or ()
+        addition.series_uid: addition
+        for manifest in (part, newest)
+        for addition in manifest.additions or ()
     }
     return replace(
         newest,

@@ -127,7 +127,8 @@ class Fetch:
     @property
     def progress(self) -> FetchProgress:
         """The instances and bytes that have been fetched so far."""
-        goal, received = self._goal, self._sessions.bytes
+        goal = self._goal
+        received = self._sessions.bytes
         instances, size = self._present
         return FetchProgress(
             instances=min(instances + len(self.stored), len(goal.entries)),
@@ -135,7 +136,9 @@ class Fetch:
             bytes=min(size + received.total(), goal.size_bytes),
             bytes_total=goal.size_bytes,
             by_member=dict(received),
-            waiting_for={self._services.name(n): why for n, why in self._sessions.needed().items()},
+            waiting_for={
+                self._services.name(node): why for node, why in self._sessions.needed().items()
+            },
         )
 
     @property
@@ -253,7 +256,8 @@ class Fetch:
         Raises:
             NoHolderFound: no holder that has answered lists a selected instance.
         """
-        sessions, known = self._sessions, 0
+        sessions = self._sessions
+        known = 0
 
         def may_come() -> bool:
             return len(sessions.manifests) > known or bool(sessions.connecting or sessions.awaited)
@@ -286,9 +290,14 @@ class Fetch:
             manifests = self._services.manifest_store.kept_with(uid, answers)
             held = {entry for _, verified in answers for entry in verified.held}
             listing = list_study(
-                self._services, self.selection, manifests, lambda e: self.is_copy or e in held
+                self._services,
+                self.selection,
+                manifests,
+                lambda entry: self.is_copy or entry in held,
             )
-            entries, others, missing = listing.entries, listing.others, listing.missing
+            entries = listing.entries
+            others = listing.others
+            missing = listing.missing
             size = sum(entry.size_bytes for entry in entries)
             if not missing:
                 return _Goal(entries, others, (), {}, size), (len(entries), size)
@@ -301,8 +310,8 @@ class Fetch:
                 if (entry.sop_uid, entry.content) not in missing
             ]
             goal = _Goal(entries, others, wanted, {}, size)
-            for aside, some in ((False, entries), (True, others)):
-                if contents_of(some) & missing:
+            for aside, group in ((False, entries), (True, others)):
+                if contents_of(group) & missing:
                     name = self.selection.stages[aside]
                     goal.stages[aside] = name, archive.stage(name, uid)
             return goal, (len(present), sum(present))
@@ -310,7 +319,8 @@ class Fetch:
         self._goal, self._present = await trio.to_thread.run_sync(work)
 
     async def _transfer(self, nursery: trio.Nursery) -> None:
-        goal, sessions = self._goal, self._sessions
+        goal = self._goal
+        sessions = self._sessions
         others = contents_of(goal.others)
 
         def stage_of(entry: InstanceEntry) -> Stage:
@@ -328,7 +338,7 @@ class Fetch:
             cache(self._services.name),  # called for each chunk
             lambda: (
                 plan.coming and not (self._viewing and self._viewing.awaited)
-            ),  # no batches then
+            ),  # writes are not batched while a viewer waits for an image
         )
         try:
             entries = {entry.root: entry for entry in reversed(goal.wanted)}
@@ -352,7 +362,8 @@ class Fetch:
         Raises:
             DiskFull: there is not enough space for the others.
         """
-        goal, uid = self._goal, self.selection.study_uid
+        goal = self._goal
+        uid = self.selection.study_uid
         staged = contents_of(
             entry for _, stage in goal.stages.values() for entry in stage.entries()
         )
@@ -405,8 +416,10 @@ class Fetch:
     # ------------------------------------------------------------ the end
 
     async def _finish(self, began_s: float) -> FetchDone:
-        goal, sessions = self._goal, self._sessions
-        archive, uid = self._services.archive, self.selection.study_uid
+        goal = self._goal
+        sessions = self._sessions
+        archive = self._services.archive
+        uid = self.selection.study_uid
         staged = contents_of(self.stored)
         missing = tuple(
             entry for entry in goal.wanted if (entry.sop_uid, entry.content) not in staged
@@ -427,7 +440,8 @@ class Fetch:
             conflicts = 0
             for _, (name, _) in sorted(goal.stages.items()):
                 conflicts += len(archive.adopt(name, partial=partial).conflicts)
-            listed, others = contents_of(goal.entries), contents_of(goal.others)
+            listed = contents_of(goal.entries)
+            others = contents_of(goal.others)
             conflicts -= archive.follow_manifests(uid, listed, others)
             return conflicts, len(self.selection.of(archive.study_entries(uid)))
 

@@ -92,7 +92,8 @@ class _Events:
             await fetch.changed.wait()
         progress = fetch.progress
         if progress != self._last and fetch.fault is None:
-            self._last, self._last_s = progress, trio.current_time()
+            self._last = progress
+            self._last_s = trio.current_time()
             return progress
         self._ended = True
         return await self._following.end()
@@ -214,7 +215,8 @@ class FetchManager:
             while (other := self._fetches.get(selection)) and not other.is_copy_over(links):
                 await other.ended.wait()
             with self._joined(selection, Located(tuple(holders)), links) as fetch:
-                fetch.on_size, fetch.window_bytes = on_size, window_bytes
+                fetch.on_size = on_size
+                fetch.window_bytes = window_bytes
                 await fetch.ended.wait()
                 if not fetch.scope.cancel_called:
                     return await FetchHandle(fetch).end()
@@ -305,7 +307,8 @@ class FetchManager:
         elif located is None and self.is_prepared(selection.study_uid):
             fetch = self._prepared.pop((selection.study_uid, acting_user()))
             assert fetch.selected is not None
-            fetch.selection, fetch.scope.deadline = selection, math.inf
+            fetch.selection = selection
+            fetch.scope.deadline = math.inf
             fetch.selected.set()
             self._fetches[selection] = fetch
             return fetch
@@ -324,7 +327,9 @@ class FetchManager:
         finally:
             if self._fetches.get(fetch.selection) is fetch:
                 del self._fetches[fetch.selection]
-            self._prepared = {key: one for key, one in self._prepared.items() if one is not fetch}
+            self._prepared = {
+                key: other for key, other in self._prepared.items() if other is not fetch
+            }
 
     # ------------------------------------------------------------ instances of holders
 

@@ -253,7 +253,8 @@ class FetchPlan:
             content = self._by_root.get(root)
             if content is None or content.whole or node in content.holders:
                 continue
-            self._reachable += not content.holders
+            if not content.holders:
+                self._reachable += 1
             content.holders.add(node)
             heappush(holder.queue, content.position)
 
@@ -272,7 +273,8 @@ class FetchPlan:
     def _exclude(self, content: PartialContent, node: NodeId) -> None:
         if node in content.holders:
             content.holders.discard(node)
-            self._reachable -= not content.holders and not content.whole
+            if not content.holders and not content.whole:
+                self._reachable -= 1
 
     # ------------------------------------------------------------ requests
 
@@ -420,7 +422,8 @@ class FetchPlan:
     def _accepted(self, content: PartialContent) -> LeafAccepted:
         if content.whole:
             self._open -= 1
-            self._reachable -= bool(content.holders)
+            if content.holders:
+                self._reachable -= 1
         return LeafAccepted(content.whole)
 
     def missing(self, node: NodeId, root: Digest) -> None:

@@ -140,11 +140,14 @@ class HolderSessions:
 
     async def run(self, holder: NodeId) -> None:
         """Request from one holder until it is given up or this is cancelled."""
-        until_s, pause_s, sent = trio.current_time(), FIRST_PAUSE_S, -1
+        until_s = trio.current_time()
+        pause_s = FIRST_PAUSE_S
+        sent = -1
         while True:
             why, may_return = await self._request(holder)
             if self.bytes[holder] > sent:
-                until_s, pause_s = trio.current_time() + self._return_s, FIRST_PAUSE_S
+                until_s = trio.current_time() + self._return_s
+                pause_s = FIRST_PAUSE_S
                 sent = self.bytes[holder]
             if not may_return or trio.current_time() + pause_s > until_s:
                 break
@@ -170,14 +173,20 @@ class HolderSessions:
             or not lacking.isdisjoint(self.manifests[holder][1].held)
         }
 
+    def _progress_of(self, holder: NodeId) -> int:
+        """A number that grows when a holder sends its manifests, and with each byte of data."""
+        received = self.bytes[holder]
+        return received + 1 if holder in self.manifests else received
+
     async def _request(self, holder: NodeId) -> tuple[str, bool]:
         """Connect to a holder, and redial it as long as each attempt makes progress.
 
         Returns the reason for the last failure, and whether the holder may come back.
         """
         last_progress = -1
-        why, may_return = "", False
-        while (progress := self.bytes[holder] + (holder in self.manifests)) > last_progress:
+        why = ""
+        may_return = False
+        while (progress := self._progress_of(holder)) > last_progress:
             last_progress = progress
             self.connecting[holder] = None
             may_return = False
@@ -271,7 +280,9 @@ class HolderSessions:
                     await self._process(transfer, link, await client.next())
 
     async def _send_requests(self, transfer: StudyTransfer, link: _HolderLink) -> None:
-        client, entries, window = link.client, transfer.entries, link.window
+        client = link.client
+        entries = transfer.entries
+        window = link.window
         while True:
             changed = self.changed
             wants = transfer.plan.next_wants(link.holder, window.free_bytes() if window else None)
@@ -308,7 +319,9 @@ class HolderSessions:
         link: _HolderLink,
         chunk: messages.Chunk | messages.CompressedChunk,
     ) -> None:
-        holder, entry, size = link.holder, transfer.entries[chunk.root], len(chunk.data)
+        holder = link.holder
+        entry = transfer.entries[chunk.root]
+        size = len(chunk.data)
         if isinstance(chunk, messages.CompressedChunk):
             size = entry.leaf_bytes(chunk.index)
         await transfer.writer.reserve(size)
@@ -316,7 +329,8 @@ class HolderSessions:
         transfer.plan.note_sizes(holder, size, len(chunk.data))
         if transfer.plan.may_ask(holder):
             self._request_more()
-        key, decode = (holder, chunk.root, chunk.index), None
+        key = (holder, chunk.root, chunk.index)
+        decode = None
         if isinstance(chunk, messages.CompressedChunk):
             decode = self._decoder.receive(holder, link.dictionaries, entry, chunk)
         if not wanted:  # another holder has sent it as well
@@ -372,7 +386,9 @@ class HolderSessions:
 
     def _note_checked(self, key: LeafKey, verified: Buffer | None) -> bool:
         assert self._transfer is not None
-        holder, plan, outcome = key[0], self._transfer.plan, None
+        holder = key[0]
+        plan = self._transfer.plan
+        outcome = None
         if self._decoder.checked(key, verified or b""):
             plan.ask_again(*key)
         else:

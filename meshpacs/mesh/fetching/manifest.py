@@ -68,7 +68,9 @@ def shares(manifest: Manifest) -> list[Manifest]:
     if not owners:
         return [manifest]
     signer = ((manifest.origin, manifest.version),)
-    found = {owner: list[InstanceEntry]() for some in owners.values() for owner in some}
+    found = {
+        owner: list[InstanceEntry]() for series_owners in owners.values() for owner in series_owners
+    }
     for entry in manifest.entries:
         for owner in owners.get(entry.series_uid, signer):
             found.setdefault(owner, []).append(entry)
@@ -244,7 +246,8 @@ def union(manifests: Iterable[Manifest]) -> MergedManifest:
     for origin in sorted(latest):
         for entry in latest[origin].entries:
             instances.setdefault(entry.sop_uid, {}).setdefault(entry.content, []).append(entry)
-    entries, conflicts = [], []
+    entries = []
+    conflicts = []
     for sop_uid, contents in sorted(instances.items()):
         ranked = sorted(
             contents.values(), key=lambda same: (-len(same), same[0].root, same[0].transfer_syntax)

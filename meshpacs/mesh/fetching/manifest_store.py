@@ -174,7 +174,7 @@ class ManifestStore(Component):
             )
             held += verified.held
         # Of two versions with one number the larger is the newer, whichever holder was first.
-        manifests.sort(key=lambda each: each.entries, reverse=True)
+        manifests.sort(key=lambda manifest: manifest.entries, reverse=True)
         unerased = since_last_erasure(manifests, self._is_updated)  # notes can be late
         return self._in_force(study_uid, unerased, held)
 
@@ -201,7 +201,8 @@ class ManifestStore(Component):
         found: dict[NodeId, Manifest] = {}
         for manifest in counting_parts(manifests, self._held(study_uid, manifests, elsewhere)):
             if not self._is_void(manifest):
-                part, newest = self._unerased(manifest), found.get(manifest.origin)
+                part = self._unerased(manifest)
+                newest = found.get(manifest.origin)
                 found[manifest.origin] = joined(newest, part) if newest else part
         return tuple(found.values())
 
@@ -243,7 +244,8 @@ class ManifestStore(Component):
         """This node's stored manifest of a study; after its erasure only the additions, or None."""
         if stored is None:
             return None
-        manifest, erasure = self._read(stored[1])[1], self._erased(study_uid, self._node)
+        manifest = self._read(stored[1])[1]
+        erasure = self._erased(study_uid, self._node)
         if erasure is None or stored[0] > erasure.version:
             return manifest
         added = added_entries(manifest)
@@ -419,7 +421,7 @@ class ManifestStore(Component):
             ]
             before = [manifest for _, manifest in versions]
             for signed, manifest in (
-                self._read(packed) for several in received for packed in several
+                self._read(packed) for versions in received for packed in versions
             ):
                 if (
                     all(manifest != known for _, known in versions)
@@ -500,17 +502,19 @@ class ManifestStore(Component):
             newer = (self._valid_own(study_uid, version) for version in sorted(forgotten))
             listed = [manifest for manifest in (*overtaken, known, *newer) if manifest]
             marks = {
-                addition.series_uid: addition for one in listed for addition in one.additions or ()
+                addition.series_uid: addition
+                for part in listed
+                for addition in part.additions or ()
             }
-            for one in listed:  # ownership comes first
-                for series in _unmarked_series(one):
+            for part in listed:  # ownership comes first
+                for series in _unmarked_series(part):
                     marks.pop(series, None)
             newest = self._next_version(
                 study_uid,
                 max(forgotten, default=former),
-                {entry.sop_uid: entry for one in listed for entry in one.entries}.values(),
+                {entry.sop_uid: entry for part in listed for entry in part.entries}.values(),
                 tuple(marks[series] for series in sorted(marks)),
-                results=tuple(root for one in listed for root in one.results or ()),
+                results=tuple(root for part in listed for root in part.results or ()),
             )
             assert newest is not None, "it has a former version"
             self._archive.keep_manifest(study_uid, self._node, *newest)
@@ -600,7 +604,7 @@ def _fork(new: Manifest, known: Iterable[tuple[SignedManifest, Manifest]]) -> Fo
     """The fork that a new manifest reveals, if it does not continue its origin's newest version."""
     if not (versions := [version for version in known if version[1].origin == new.origin]):
         return None
-    signed, newest = max(versions, key=lambda each: each[1].version)
+    signed, newest = max(versions, key=lambda pair: pair[1].version)
     try:
         follows(new, newest, digest(signed.manifest))
     except Forked as fork:

@@ -162,9 +162,9 @@ class StageWriter(Component):
 
     def _write(self, leaves: list[ReceivedLeaf]) -> list[Refused | WrongLeaf | None]:
         faults: list[Refused | WrongLeaf | None] = []
-        for stage, some in groupby(leaves, lambda leaf: self._stage_of(leaf.entry)):
+        for stage, group in groupby(leaves, lambda leaf: self._stage_of(leaf.entry)):
             try:
-                faults += stage.write(tuple(some))
+                faults += stage.write(tuple(group))
             finally:
                 if self._closed:  # this thread had not begun to write then
                     stage.close()
@@ -177,7 +177,8 @@ class StageWriter(Component):
         if self._complete:
             self._committed = trio.Event()
             self._nursery.start_soon(self._commit, self._complete)
-            self._complete, self._complete_bytes = [], 0
+            self._complete = []
+            self._complete_bytes = 0
 
     async def _commit(self, complete: list[tuple[InstanceEntry, NodeId]]) -> None:
         for stage in self._stages:

@@ -34,7 +34,8 @@ def list_study(
     Stored instances that no manifest lists are included, since they can be served. A prior that was
     passed on stands in for its owner's version, unless the caller `can_fetch` that.
     """
-    archive, uid = services.archive, selection.study_uid
+    archive = services.archive
+    uid = selection.study_uid
     study = union(manifests)
     services.correct(uid, {share.origin for manifest in manifests for share in shares(manifest)})
     stored = archive.study_entries(uid)

@@ -11,7 +11,10 @@ from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.mesh.fetching.fetch_plan import WINDOW_BYTES
 
-AHEAD_S, EXTRA_BYTES = 0.2, 256 * 1024
+AHEAD_S = 0.2
+"""Seconds of recent arrivals that set the size of the window."""
+
+EXTRA_BYTES = 256 * 1024
 """The window is the bytes received within `AHEAD_S`, plus `EXTRA_BYTES`, so that it grows until it
 fills the link. At 20 Mbit/s that delays a jump to another image by 0.3 s."""
 
@@ -34,7 +37,8 @@ class Viewing:
     def note_request(self, sop_uid: str, order: Sequence[str]) -> None:
         """Record that a viewer waits for an image. `order` is its scrolling order, if known."""
         self.awaited.append(sop_uid)
-        self._last, self._order = sop_uid, order
+        self._last = sop_uid
+        self._order = order
 
     def first(self, entries: Iterable[InstanceEntry]) -> Iterator[Digest]:
         """The contents to fetch first: the awaited images, then their neighbours, nearest first.

@@ -198,7 +198,8 @@ class Authenticator:
 
     def claim(self, target: NodeId, ephemeral: bytes) -> bytes:
         """Write handshake message 1 to a member. `ephemeral` is this handshake's public key."""
-        identity, dial = self.identity, next(self._dials)
+        identity = self.identity
+        dial = next(self._dials)
         body = signed_claim(ephemeral, target, self.boot, dial)
         return pack(
             Claim(
@@ -237,7 +238,7 @@ class Authenticator:
             raise HandshakeRefused("Somebody claims to be this node.")
         self._verify_claim(claim, ephemeral)
         if claim.node not in self.roster.members():
-            credible = [one for one in claim.admissions if self._is_credible(one)]
+            credible = [admission for admission in claim.admissions if self._is_credible(admission)]
             news = self.roster.merge(admissions=credible)
             if news:
                 self._learnt(news)

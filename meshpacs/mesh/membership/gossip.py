@@ -89,18 +89,22 @@ class RosterGossip:
         """Record the roster digest from the `Hello` of a link that is not a control link."""
         contact = self._contacts.setdefault(peer, _Contact())
         # The last comparison may have been lost with its link.
-        contact.digest, contact.compared, self._requested = digest, None, None
+        contact.digest = digest
+        contact.compared = None
+        self._requested = None
 
     def compare(self, peer: NodeId) -> list[Effect]:
         """Begin to synchronize over a direct link, if the rosters differ.
 
         Each pair of roster digests is compared only once.
         """
-        contact, heads = self._contacts.setdefault(peer, _Contact()), self.roster.heads()
+        contact = self._contacts.setdefault(peer, _Contact())
+        heads = self.roster.heads()
         if not contact.digest:
             return self._push_entries(peer, contact)
         pair = heads_digest(heads), contact.digest
-        is_new, contact.compared = pair != contact.compared, pair
+        is_new = pair != contact.compared
+        contact.compared = pair
         return [SendDirect(peer, heads)] if is_new and pair[0] != pair[1] else []
 
     def _push_entries(self, peer: NodeId, contact: _Contact) -> list[Effect]:
@@ -172,7 +176,8 @@ class RosterGossip:
         if not news:
             return [], False
         effects: list[Effect] = [KeepRoster(news.entries, news.admissions, news.records)]
-        heads, head = self.roster.heads(), self.roster.head()
+        heads = self.roster.heads()
+        head = self.roster.head()
         if source is not None and 2 * len(neighbours) >= len(self.members()):
             news = replace(news, records=self._without_holder_sets(news.records))
         for peer in neighbours:
@@ -183,7 +188,8 @@ class RosterGossip:
                 effects += [Send(peer, replace(part, last=False)) for part in lacking.messages()]
             effects.append(Send(peer, heads))
             neighbour.answers_due += 1
-        changed, self._head = head != self._head, head
+        changed = head != self._head
+        self._head = head
         return effects, changed
 
     def _without_holder_sets(self, records: Sequence[bytes]) -> tuple[bytes, ...]:

@@ -160,7 +160,8 @@ class Admissions(Mutable):
 
         If it is not stored, return the reason, or "" if it would change nothing.
         """
-        grant, node = admission.grant, admission.keys.node
+        grant = admission.grant
+        node = admission.keys.node
         nodes = self._nodes.get(grant.digest, {})
         if node in nodes or len(nodes) >= NODES_OF_ONE_GRANT:
             return ""

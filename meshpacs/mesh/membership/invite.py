@@ -58,8 +58,14 @@ CHECKSUM_BYTES = 4
 ROLE_CODES = (Role.MEMBER, Role.CUSTODIAN, Role.RELAY, Role.RESEARCHER, Role.OBSERVER)
 """The roles, indexed by their number in an invite. New roles must be appended."""
 
-IPV4, IPV6, HOST_NAME = 4, 6, 1
-"""Kinds of addresses."""
+IPV4 = 4
+"""The byte that precedes an IPv4 address in an invite."""
+
+IPV6 = 6
+"""The byte that precedes an IPv6 address."""
+
+HOST_NAME = 1
+"""The byte that precedes a host name."""
 
 SURROUNDINGS = "<>()[]{}*_.,;!?|" + QUOTES
 """Characters that users and mail programs put around a text."""
@@ -164,7 +170,8 @@ def make_invite(
     """
     for address in addresses:
         parse_address(address)
-    founder_id, mark = fingerprint(founder.public), SEPARATE_MARK if separate_practices else b""
+    founder_id = fingerprint(founder.public)
+    mark = SEPARATE_MARK if separate_practices else b""
     seed = seed or mark + random_bytes(SEED_BYTES - len(mark))
     invite = Invite(mesh, founder_id, role, expires_s, b"", seed, b"", addresses)
     grant = Grant(founder_id, invite.public, role.value, expires_s)
@@ -264,7 +271,8 @@ def read_invite(text: str) -> Invite:
     if len(text) <= LENGTH_CHARACTERS:
         raise BadInvite("This is not an invite: it is too short.", REMEDY)
     high, low = (ALPHABET.index(character) for character in text[:LENGTH_CHARACTERS])
-    expected, length = high * len(ALPHABET) + low, len(PREFIX) + len(text)
+    expected = high * len(ALPHABET) + low
+    length = len(PREFIX) + len(text)
     if length > MAX_INVITE_CHARACTERS:
         raise BadInvite("This is not an invite: it is too long.", REMEDY)
     if expected > MAX_INVITE_CHARACTERS:
@@ -296,9 +304,13 @@ def _read_body(body: bytes) -> Invite:
     # The checksum is right, so errors from here on were made by the program that wrote the invite.
     reader = _Reader(body)
     reader.take(1)
-    mesh, founder = MeshId(reader.take(32)), reader.take(16)
-    role, expires_s = reader.number(1), reader.number(4)
-    secret, seed, signature = reader.take(SECRET_BYTES), reader.take(SEED_BYTES), reader.take(64)
+    mesh = MeshId(reader.take(32))
+    founder = reader.take(16)
+    role = reader.number(1)
+    expires_s = reader.number(4)
+    secret = reader.take(SECRET_BYTES)
+    seed = reader.take(SEED_BYTES)
+    signature = reader.take(64)
     addresses = tuple(_read_address(reader) for _ in range(reader.number(1)))
     if role >= len(ROLE_CODES) or not 1 <= len(addresses) <= MAX_ADDRESSES or reader.data:
         raise BadInvite("This invite is invalid.", REMEDY)
@@ -334,7 +346,8 @@ class _Reader(Mutable):
     def take(self, count: int) -> bytes:
         if len(self.data) < count:
             raise BadInvite("This invite is invalid: it ends too early.", REMEDY)
-        part, self.data = self.data[:count], self.data[count:]
+        part = self.data[:count]
+        self.data = self.data[count:]
         return part
 
     def number(self, count: int) -> int:

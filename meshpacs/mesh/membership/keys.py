@@ -180,7 +180,8 @@ def read_chain(chain: StatementChain) -> Keys:
         elif not verify(last.signing, VOUCH_CONTEXT, NO_MESH, outer.body, outer.vouched):
             raise BadKeys(f"Key statement {number} is not signed by the previous key.")
         signers.append(inner.signing)
-        last, previous = inner, Digest(hashlib.sha256(outer.body).digest())
+        last = inner
+        previous = Digest(hashlib.sha256(outer.body).digest())
     assert last is not None
     return Keys(node, last.number, last.signing, last.link, tuple(signers), chain)
 
@@ -223,7 +224,8 @@ class Identity:
     def _with_new_keys(
         cls, entropy: bytes, chain: StatementChain, previous_key: SigningKey | None
     ) -> "Identity":
-        signing, link = SigningKey(entropy[:KEY_BYTES]), KeyPair.of(entropy[KEY_BYTES:])
+        signing = SigningKey(entropy[:KEY_BYTES])
+        link = KeyPair.of(entropy[KEY_BYTES:])
         previous = NO_PREVIOUS
         if chain:
             last = unpack(Statement, chain[-1]).body

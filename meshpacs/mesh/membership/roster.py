@@ -127,7 +127,9 @@ class Roster:
 
     def admission(self, node: NodeId) -> Admission | None:
         """The first admission of a node; None if a founder has added it."""
-        return min(self._items.admissions.of(node), key=lambda each: each.body.at_s, default=None)
+        return min(
+            self._items.admissions.of(node), key=lambda admission: admission.body.at_s, default=None
+        )
 
     def admissions_of(self, node: NodeId) -> tuple[bytes, ...]:
         """The admissions of one node, packed."""
@@ -179,7 +181,8 @@ class Roster:
 
         Each message has about `max_digests` of them.
         """
-        marks, ranks = self._items.admissions.marks(), self._ranks(self._items.records)
+        marks = self._items.admissions.marks()
+        ranks = self._ranks(self._items.records)
         parts = 1
         while parts * max_digests < len(marks) + len(ranks) and parts < 256:
             parts *= 2
@@ -236,8 +239,10 @@ class Roster:
 
     def lacking(self, theirs: Digests) -> RosterItems:
         """The admissions and records that a node with these digests lacks."""
-        marks, ranks = set(theirs.admissions), dict(theirs.records)
-        part, parts = theirs.part, theirs.parts
+        marks = set(theirs.admissions)
+        ranks = dict(theirs.records)
+        part = theirs.part
+        parts = theirs.parts
         return RosterItems(
             admissions=tuple(
                 admission.packed
@@ -259,7 +264,8 @@ class Roster:
         it, and so on back to a node that a founder added. A single admission is not enough: whoever
         steals the joiner's invite can write one that is wrong only in who signed it.
         """
-        open_nodes, nodes = [node], {node: None}
+        open_nodes = [node]
+        nodes = {node: None}
         by_node: dict[NodeId, list[Admission]] = {}
         for admission in self._items.admissions:
             by_node.setdefault(admission.keys.node, []).append(admission)
@@ -316,7 +322,8 @@ class Roster:
         ]
         reasons: list[str] = []
         while waiting:
-            later, reasons = [], []
+            later = []
+            reasons = []
             for item in waiting:
                 reason = item.add()
                 if reason is None:
@@ -341,16 +348,17 @@ class Roster:
         added: list[bytes],
         refused: list[str],
     ) -> Iterator["_NewItem"]:
-        for one in packed:
+        for item in packed:
             try:
-                yield _NewItem(one, partial(add, read(one, self.mesh)), added)
+                yield _NewItem(item, partial(add, read(item, self.mesh)), added)
             except PeerFault as fault:
                 refused.append(str(fault))
 
     # Each of these adds an item and returns None, or returns why not, or "" if it is known.
 
     def _add_entry(self, entry: founder_chains.FounderEntry) -> str | None:
-        items, body = self._items, entry.body
+        items = self._items
+        body = entry.body
         if entry.digest in items.entries:
             return ""
         if isinstance(entry.terms, founder_chains.Genesis):
@@ -412,7 +420,9 @@ class Roster:
         lists = known.record.browsers, known.record.blocked
         if lists != self.reader_lists.get(node, ((), ())):
             changed = {**self.reader_lists, node: lists}
-            self.reader_lists = {owner: its for owner, its in changed.items() if any(its)}
+            self.reader_lists = {
+                owner: readers for owner, readers in changed.items() if any(readers)
+            }
         self._update_keys(known.keys)
         return None
 

@@ -37,7 +37,8 @@ class StoredItems(Mutable):
         self.entries[entry.digest] = entry
         if entry.terms is not None:
             numbers = self.signers.setdefault(entry.terms, {})
-            founder, number = entry.body.founder, entry.body.number
+            founder = entry.body.founder
+            number = entry.body.number
             numbers[founder] = min(number, numbers.get(founder, number))
 
 
@@ -159,8 +160,8 @@ class RosterEvaluation:
                     reasons[node] = "Its invite was redeemed by more than one node."
         # Whoever has an invite can redeem it in the name of any node, whose key statement all
         # know. So an invite never lowers a node's role; only what founders sign about the node can.
-        roles = {node: max(some, key=ROLES.index) for node, some in invited.items()}
-        roles |= {node: _least(some) for node, some in added.items()}
+        roles = {node: max(node_roles, key=ROLES.index) for node, node_roles in invited.items()}
+        roles |= {node: _least(node_roles) for node, node_roles in added.items()}
         suspended = {node: suspended[node] for node in sorted(suspended) if node not in roles}
         for node in self._revoked:
             roles.pop(node, None)
@@ -184,7 +185,10 @@ class RosterEvaluation:
         For a node whose admission is not valid, the reason is recorded.
         """
         redeemers: dict[bytes, dict[NodeId, Role]] = {}
-        admissions = {(one.grant.digest, one.keys.node): one for one in self._items.admissions}
+        admissions = {
+            (admission.grant.digest, admission.keys.node): admission
+            for admission in self._items.admissions
+        }
         for (_, node), admission in sorted(admissions.items()):
             error = self.grant_error(admission.grant, admission.body.at_s)
             if error:
@@ -217,14 +221,16 @@ class RosterEvaluation:
         """Roles that enough founders have given by their last valid ROLE entries."""
         last: dict[tuple[NodeId, bytes], tuple[int, Role]] = {}
         for entry in self._items.entries.values():
-            founder, number = entry.body.founder, entry.body.number
+            founder = entry.body.founder
+            number = entry.body.number
             if (
                 not isinstance(entry.terms, founder_chains.Assign)
                 or founder not in self._signers
                 or number > self._removed.get(founder, number)
             ):
                 continue
-            key, role = (entry.terms.node, founder), _role(entry.terms.role)
+            key = (entry.terms.node, founder)
+            role = _role(entry.terms.role)
             last_number, last_role = last.get(key, (0, role))
             if number > last_number:
                 last[key] = number, role
@@ -234,8 +240,8 @@ class RosterEvaluation:
         for (node, _), (_, role) in last.items():
             given.setdefault(node, []).append(role)
         changed: dict[NodeId, Role] = {}
-        for node, some in given.items():
-            enough = [role for role in some if some.count(role) >= self._genesis.threshold]
+        for node, votes in given.items():
+            enough = [role for role in votes if votes.count(role) >= self._genesis.threshold]
             if enough:
                 changed[node] = _least(enough)
         return changed

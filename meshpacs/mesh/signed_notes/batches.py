@@ -60,7 +60,8 @@ def erasure_in(batch: SignedNote, position: int, study: bytes) -> SignedNote:
     its key if only that is known.
     """
     assert batch.batch is not None
-    origin, place = origin_of(batch.note), batch.digest + bytes([position])
+    origin = origin_of(batch.note)
+    place = batch.digest + bytes([position])
     digest = place[:PREFIX_BYTES] + hashlib.sha256(place).digest()[PREFIX_BYTES:]
     act, number = (Act.ERASE, batch.note.number) if origin == batch.note.by else (Act.WITHDRAW, 0)
     return replace(

@@ -80,8 +80,10 @@ class DiskNotes:
 
     def index(self, number: int, signed: SignedNote, learnt_s: int, *, over: bool) -> None:
         """Index row `number` of the table `notes` as a note that stays on disk."""
-        con, note = self._con, signed.note
-        is_batch, is_receipt = note.act == Act.BATCH, note.act == Act.BATCH_RECEIPT
+        con = self._con
+        note = signed.note
+        is_batch = note.act == Act.BATCH
+        is_receipt = note.act == Act.BATCH_RECEIPT
         subject = note.by if note.act == Act.RECORDED else note.about
         keys = batches.keys_of(note) if is_batch else [subject[:KEY_BYTES]]
         is_pending = over
@@ -93,14 +95,18 @@ class DiskNotes:
         elif is_receipt:
             former = self.batch_receipt(note.about, note.by, self._query_own)
             if former is None or _age(former) < _age(signed):
-                is_pending = any(a != Act.DELETED for a, _ in batches.progress_of(note).values())
+                is_pending = any(
+                    act != Act.DELETED for act, _ in batches.progress_of(note).values()
+                )
                 replaced = former and former.digest
                 con.execute("UPDATE notes SET pending = 0 WHERE digest = ?", (replaced,))
         con.execute(
             "UPDATE notes SET act = ?, signer = ?, studies = ?, pending = ? WHERE number = ?",
-            (note.act, note.by, len(keys) * is_batch, is_pending, number),
+            (note.act, note.by, len(keys) if is_batch else 0, is_pending, number),
         )
-        con.executemany("INSERT OR IGNORE INTO subjects VALUES (?, ?)", ((k, number) for k in keys))
+        con.executemany(
+            "INSERT OR IGNORE INTO subjects VALUES (?, ?)", ((key, number) for key in keys)
+        )
         count, last_s = self.totals.get((note.by, note.act), (0, 0))
         total = count + 1, max(last_s, learnt_s)
         con.execute("REPLACE INTO totals VALUES (?, ?, ?, ?)", (note.by, note.act, *total))
@@ -209,7 +215,9 @@ class DiskNotes:
         """The batches that lack an approval, or whose copies some member has not deleted yet."""
         pending = self._select("WHERE pending") if self.has_batches else []
         digests = (signed.digest if signed.batch else signed.note.about for signed in pending)
-        return [batch for one in dict.fromkeys(digests) for batch in self.batches_beginning(one)]
+        return [
+            batch for digest in dict.fromkeys(digests) for batch in self.batches_beginning(digest)
+        ]
 
     def recorded(self, signer: NodeId) -> list[SignedNote]:
         """The notes in which a member has signed digests of its audit log."""

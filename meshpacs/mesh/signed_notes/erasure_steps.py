@@ -102,7 +102,10 @@ def delete_s(table: NoteTable, erasures: Collection[SignedNote], now_s: int) -> 
     end applies.
     """
     notes = table.notes
-    needed = [*erasures, *(a for erasure in erasures for a in notes.approvals(erasure))]
+    needed = [
+        *erasures,
+        *(approval for erasure in erasures for approval in notes.approvals(erasure)),
+    ]
     for erasure in filter(notes.hides, erasures):
         holds = notes.about(erasure.note.about, Act.HOLD)
         needed += [end for hold in holds for end in notes.ends(hold)]
@@ -145,7 +148,8 @@ def due_receipts(
         if study in postponed:
             act = Act.POSTPONED
         elif study in hidden:
-            act, number = Act.HIDDEN, hidden[study]
+            act = Act.HIDDEN
+            number = hidden[study]
         elif last is not None or erasure.digest in with_own_part:
             act = Act.DELETED
         else:

@@ -52,7 +52,8 @@ def _group_digest(names: bytes) -> bytes:
 
 def _differences(table: NoteTable, theirs: Sequence[bytes]) -> tuple[tuple[int, bytes], ...]:
     """The groups whose digests differ from the peer's, up to `MAX_NOTE_NAMES` notes in all."""
-    found, most = [], MAX_NOTE_NAMES * NAME_BYTES
+    found = []
+    most = MAX_NOTE_NAMES * NAME_BYTES
     size = 0
     for number, names in enumerate(table.groups(len(theirs))):
         if size < most and _group_digest(names) != theirs[number]:
@@ -71,7 +72,8 @@ def _lacking(
     for number, joined in theirs:
         if number >= count or len(joined) % NAME_BYTES:
             raise PeerFault("A list of notes is invalid.")
-        names, own = _names(joined), _names(groups[number])
+        names = _names(joined)
+        own = _names(groups[number])
         wanted += sorted(names - own)
         lacked += own - names
     return table.in_order(lacked), wanted

@@ -107,7 +107,8 @@ class NoteTable:
             " WHERE act IS NULL ORDER BY number"
         )
         for number, packed, by_founder, learnt_s, counted_s, was_over in rows.fetchall():
-            signed, over = stored_note(packed, by_founder=bool(by_founder)), bool(was_over)
+            signed = stored_note(packed, by_founder=bool(by_founder))
+            over = bool(was_over)
             if signed.note.act == Act.BATCH:  # that release has not applied the hourly limit
                 over = self._is_over(signed, counted_s)
                 con.execute("UPDATE notes SET over = ? WHERE number = ?", (over, number))
@@ -189,7 +190,8 @@ class NoteTable:
 
     def allowance(self, by: bytes, at_s: int) -> int:
         """How many more studies a signer can withdraw at this time without a founder's approval."""
-        times, after_s = self._counted.get(by, ()), at_s - HOUR_S
+        times = self._counted.get(by, ())
+        after_s = at_s - HOUR_S
         within = bisect_right(times, at_s) - bisect_right(times, after_s)
         return max(0, study_notes.ERASURES_AN_HOUR - within - self.disk.counted(by, after_s, at_s))
 

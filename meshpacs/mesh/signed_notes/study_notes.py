@@ -426,7 +426,7 @@ class StudyNotes:
                 if handover.note.sealed not in seen
             ]
         ):
-            first = min(valid, key=lambda each: (each.note.at_s, each.digest))
+            first = min(valid, key=lambda handover: (handover.note.at_s, handover.digest))
             seen.append(first.note.sealed)
             yield first
 
@@ -502,7 +502,8 @@ class StudyNotes:
         A restriction, or an erasure of single instances, hides them even while it awaits a
         founder's approval; deletion waits for that approval.
         """
-        state, note = self.state(erasure), erasure.note
+        state = self.state(erasure)
+        note = erasure.note
         if note.act == Act.RESTRICT:
             return state is not ErasureState.STOPPED and not self._spares(note)
         return state is ErasureState.APPLIES or (
@@ -532,7 +533,8 @@ class StudyNotes:
             elif origin_of(note) != origin:
                 continue
             elif note.act == Act.ERASE:
-                version, at_s = max(was.version, note.number), max(was.at_s, note.at_s)
+                version = max(was.version, note.number)
+                at_s = max(was.at_s, note.at_s)
                 found = replace(was, version=version, at_s=at_s)
             elif parts := parts_of(note):
                 found = replace(was, parts=was.parts.union(parts))

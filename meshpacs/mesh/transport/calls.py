@@ -42,8 +42,11 @@ from meshpacs.mesh.transport.relay_quotas import CONNECTIONS_SETTING, VOLUME_SET
 
 TOKEN_BYTES = 16
 
-THIRDS, THIRD_S = 3, 8.0
-"""The most third members that are tried, and the seconds for a call through one."""
+MOST_THIRDS = 3
+"""Maximum number of third members that are asked to pass a call on."""
+
+THIRD_S = 8.0
+"""Seconds for a call through one third member."""
 
 BY_RECORD_ONLY = frozenset({LinkPurpose.CONTROL, LinkPurpose.DIRECT, LinkPurpose.RELAY})
 """The purposes of links for which only the member's record is tried, and no third member.
@@ -131,6 +134,7 @@ class Connector(Component):
         except MeshError:
             self.through.pop(member.node, None)
             raise
+        # Remember a third member that has worked, so that the next link tries it early.
         if link.called_through is None or link.called_through in member.relays:
             self.through.pop(member.node, None)
         else:
@@ -139,24 +143,27 @@ class Connector(Component):
 
     async def _connect_any_way(self, member: Member, use: _Use) -> Link:
         """Connect by the member's record; if that fails or is slow, try the other ways, too."""
-        node, last = member.node, self.through.get(member.node)
-        known = self._third_calls(member, use, [last] if last else [])
-        others = [*self._third_calls(member, use, [n for n in self.thirds(node) if n != last])]
+        node = member.node
+        last_third = self.through.get(member.node)
+        # The third member of the last link is tried along with the record.
+        proven_ways = self._third_calls(member, use, [last_third] if last_third else [])
+        other_thirds = [third for third in self.thirds(node) if third != last_third]
+        fallbacks = list(self._third_calls(member, use, other_thirds))
         if use.purpose in FOR_USERS and self._holders().has_just_answered(node):
-            others.insert(0, partial(self._await_relays, member, use))
-        if not others:
-            return await self._connect(member, use, known)
+            fallbacks.insert(0, partial(self._await_relays, member, use))
+        if not fallbacks:
+            return await self._connect(member, use, proven_ways)
         errors: list[MeshError] = []
 
-        async def connect() -> Link:
+        async def connect_by_record() -> Link:
             try:
-                return await self._connect(member, use, known)
+                return await self._connect(member, use, proven_ways)
             except MeshError as error:
                 errors.append(error)
                 raise
 
         try:
-            ways = connect, partial(first_link, others, member.name)
+            ways = connect_by_record, partial(first_link, fallbacks, member.name)
             link = await first_link(ways, member.name, SLOW_DIAL_S)
         except MeshError:
             raise errors[0] from None  # it says why the member's record does not lead to it
@@ -171,14 +178,18 @@ class Connector(Component):
         Raises:
             MeshError: the holder is offline, a relay is busy, or no way has worked in time.
         """
-        node, now_s = tried.node, trio.current_time()
+        node = tried.node
+        now_s = trio.current_time()
 
         async def ask() -> None:
             if not await self._holders().ask_to_check(node):
                 wait.until_s = trio.current_time()
 
-        link, wait = None, self._waits.get(node, _Wait(-math.inf))
+        link = None
+        wait = self._waits.get(node, _Wait(-math.inf))
         async with trio.open_nursery() as nursery:
+            # Only the first dial asks the holder. Later ones share its wait, or fail at once if
+            # that has just ended without success.
             if now_s >= wait.until_s + ASK_AGAIN_S:
                 wait = self._waits[node] = _Wait(now_s + RELAYS_S)
                 nursery.start_soon(ask)
@@ -188,7 +199,9 @@ class Connector(Component):
                     break
                 ways = self._calls(member, use)
                 if member.addresses != tried.addresses:
-                    ways, tried = self._ways(member, use), member
+                    # New addresses are dialled once; relays are called in every round.
+                    ways = self._ways(member, use)
+                    tried = member
                 try:
                     link = await first_link(ways, member.name)
                 except (RelayBusy, PeerFault):
@@ -203,14 +216,18 @@ class Connector(Component):
     def _ways(self, member: Member, use: _Use) -> Ways:
         """The ways to connect to a member: first its addresses, then its relays."""
         if member.relays:  # it is on another host, or its relays could dial it
-            elsewhere = (a for a in member.addresses if not is_loopback(parse_address(a)[0]))
-            member = replace(member, addresses=tuple(elsewhere))
+            addresses = (
+                address
+                for address in member.addresses
+                if not is_loopback(parse_address(address)[0])
+            )
+            member = replace(member, addresses=tuple(addresses))
         dials = self._dialer.ways(member, use.purpose)
         calls = self._calls(member, use)
         if dials and calls and member.node in self._undialled:
             # The call need not wait for the dials. One that works is still faster than a call.
-            both = [partial(first_link, ways, member.name) for ways in (dials, calls)]
-            return [partial(first_link, both, member.name, 0)]
+            attempts = [partial(first_link, ways, member.name) for ways in (dials, calls)]
+            return [partial(first_link, attempts, member.name, 0)]
         return [*dials, *calls]
 
     def _calls(self, member: Member, use: _Use) -> Ways:
@@ -231,13 +248,19 @@ class Connector(Component):
         # Without addresses it is still starting, and would not accept the call.
         if member.relays or not member.addresses or not member.takes_any_call:
             return ()
-        members, own = self._members(), self._authenticator.identity.node
-        known = (members[node] for node in thirds if node in members and node != member.node)
-        able = [m for m in known if m.node == own or (m.relaying and m.takes_any_call)]
-        return [partial(call, third) for third in able[:THIRDS]]
+        members = self._members()
+        own_id = self._authenticator.identity.node
+        candidates = (members[node] for node in thirds if node in members and node != member.node)
+        relays = [
+            third
+            for third in candidates
+            if third.node == own_id or (third.relaying and third.takes_any_call)
+        ]
+        return [partial(call, third) for third in relays[:MOST_THIRDS]]
 
-    async def _connect(self, member: Member, use: _Use, further: Ways = ()) -> Link:
-        ways = [*self._ways(member, use), *further]
+    async def _connect(self, member: Member, use: _Use, further_ways: Ways = ()) -> Link:
+        """Connect by the member's record or `further_ways`, and note whether it took a call."""
+        ways = [*self._ways(member, use), *further_ways]
         if not ways and (member.relays or not member.addresses):
             raise Unavailable(
                 "{name} has not published an address at which it can be reached.",
@@ -272,6 +295,8 @@ class Connector(Component):
             stream = call.take_stream()
         if stream is None:
             raise call.refusal or _unanswered(member, relay)
+
+        # The member has accepted. What remains is to choose the path for the handshake.
         perform = partial(
             member_handshake,
             authenticator=self._authenticator,
@@ -283,10 +308,11 @@ class Connector(Component):
         if not call.is_relayed:  # the member has called back
             return await handshake.over(stream, Connection.DIRECT)
         remote = public_address(call.seen)
-        if remote is None:
+        if remote is None:  # there is no address to punch a hole to
             return await handshake.over(stream, Connection.RELAYED)
         if call.refusal is None:
             return await handshake.punched_or_relayed(stream, remote, HEAD_START_S)
+        # The relay has told both sides the addresses but carries nothing, so only a punch helps.
         if link := await handshake.punched(stream, remote):
             return link
         raise call.refusal
@@ -305,11 +331,11 @@ class Connector(Component):
 
     async def _call_here(self, member: Member, call: ExpectedCall, called: Called) -> None:
         """Call a member that waits for calls at this node, and wait until it has accepted."""
-        told = await self._relay.notify(member.node, called)
-        if told is None:
+        notified_link = await self._relay.notify(member.node, called)
+        if notified_link is None:
             raise Unavailable("{name} has no link with this node now.").format(name=member.name)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._relay.notify_again, told, called)
+            nursery.start_soon(self._relay.notify_again, notified_link, called)
             await call.accepted.wait()
             nursery.cancel_scope.cancel()
 
@@ -337,6 +363,7 @@ class Connector(Component):
                 if answer.result != CallResult.CONNECTED:
                     call.refusal = _refusal(answer, relay, member)
                 seen = answer.seen if request.punches else None
+                # Even a refusal is of use if it has an address to punch a hole to.
                 if call.refusal is None or public_address(seen):
                     call.accept(link, seen)
             except MeshError as error:
@@ -367,22 +394,22 @@ def _unanswered(member: Member, relay: Member) -> MeshError:
     )
 
 
-def _refusal(refused: CallAnswer, relay: Member, member: Member) -> MeshError:
+def _refusal(answer: CallAnswer, relay: Member, member: Member) -> MeshError:
     """The error for a call that a relay has not connected."""
-    if refused.result == CallResult.ABSENT:
+    if answer.result == CallResult.ABSENT:
         return Unavailable(
             "{relay}, through which {name} is reached, has no link with it now."
         ).format(relay=relay.name, name=member.name)
-    if refused.result != CallResult.BUSY:
+    if answer.result != CallResult.BUSY:
         return Unavailable(
             "{relay}, through which {name} is reached, had no answer from it."
         ).format(relay=relay.name, name=member.name)
-    if refused.setting == VOLUME_SETTING:
+    if answer.setting == VOLUME_SETTING:
         return RelayBusy(
             "{relay}, through which {name} is reached, has used up its daily volume.",
             "Raise relay.day_gib at {relay}.",
         ).format(relay=relay.name, name=member.name)
-    if refused.setting == CONNECTIONS_SETTING:
+    if answer.setting == CONNECTIONS_SETTING:
         return RelayBusy(
             "{relay}, through which {name} is reached, has no free connection.",
             "If this happens often, raise relay.connections at {relay}.",

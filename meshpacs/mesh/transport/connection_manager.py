@@ -344,7 +344,8 @@ class ConnectionManager:
         A relay before 0.4.0 carries 16 connections by default, and five clinics that query each
         other at once would need 20.
         """
-        members, own = self._members(), self._precedence.node
+        members = self._members()
+        own = self._precedence.node
         if not (peer < own and self._is_called(own) and self._is_called(peer)):
             return False
         relays = (members[node] for node in members[peer].relays if node in members)
@@ -414,7 +415,8 @@ class ConnectionManager:
 
     async def _connect(self, peer: NodeId, purpose: LinkPurpose, traffic: Traffic) -> Link:
         """Dial a member; log and store the error if that fails."""
-        member, began_s = self._members().get(peer), trio.current_time()
+        member = self._members().get(peer)
+        began_s = trio.current_time()
         try:
             if member is None:
                 raise Unavailable("{peer} is no longer a member.").format(peer=short(peer))
@@ -503,11 +505,13 @@ class ConnectionManager:
         peer = managed.peer
         links = self._links[peer]
         links.remove(managed)
-        self.pacer.transfers -= managed.link.purpose is LinkPurpose.BULK
+        if managed.link.purpose is LinkPurpose.BULK:
+            self.pacer.transfers -= 1
         if not links:
             del self._links[peer]
         self._count -= 1
-        meter, counts = self.meters.of(peer), managed.link.meter
+        meter = self.meters.of(peer)
+        counts = managed.link.meter
         meter.bytes_in += counts.bytes_in
         meter.bytes_out += counts.bytes_out
         meter.messages_in += counts.messages_in
@@ -596,7 +600,8 @@ class ConnectionManager:
 
     async def _read(self, managed: ManagedLink) -> None:
         """Pass every message to the engine. If that is busy, the peer's socket fills up."""
-        peer, direct = managed.peer, managed.link.purpose == LinkPurpose.DIRECT
+        peer = managed.peer
+        direct = managed.link.purpose == LinkPurpose.DIRECT
 
         def end_broken(error: PeerFault) -> None:
             managed.broken = True
@@ -606,7 +611,8 @@ class ConnectionManager:
         async def deliver(message: Message) -> None:
             if self.duplicates.receive(peer, message):
                 return
-            managed.active_s, managed.pings = trio.current_time(), 0
+            managed.active_s = trio.current_time()
+            managed.pings = 0
             self.meters.of(peer).seen(self.meters.wall())
             if not direct and self._receive_here(managed, message):
                 return

@@ -74,7 +74,8 @@ class DuplicateNodes:
         finally:
             self._asked.pop(peer, None)
         if answered.is_set():
-            old_host, new_host = _host(old), _host(new)
+            old_host = _host(old)
+            new_host = _host(new)
             hosts = tuple(host for host in (old_host, new_host) if host)
             self.found[peer] = Duplicate(self._wall(), hosts, new.boot)
             log.warning("home_runs_twice", peer=short(peer), hosts=hosts)

@@ -121,7 +121,8 @@ class FrameReader:
         self._received += size
         if self._received < self._length:
             return None
-        payload, self._body = self._body, bytearray()
+        payload = self._body
+        self._body = bytearray()
         self._received = self._length = 0
         return payload
 

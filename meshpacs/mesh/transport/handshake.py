@@ -46,7 +46,8 @@ class _HandshakeStream(Mutable):
             if not data:
                 raise _closed_early()
             self.buffer += data
-        part, self.buffer = self.buffer[:count], self.buffer[count:]
+        part = self.buffer[:count]
+        self.buffer = self.buffer[count:]
         return part
 
     async def read(self, max_bytes: int = MESSAGE_BYTES) -> bytes:
@@ -122,7 +123,8 @@ async def member_handshake(
         Unavailable: the other side has closed the connection, perhaps because it refused it.
         PeerFault: the other side is another node, or broke the protocol.
     """
-    messages, ephemeral = _HandshakeStream(stream), _ephemeral()
+    messages = _HandshakeStream(stream)
+    ephemeral = _ephemeral()
     handshake = Handshake(
         initiator=True,
         static=authenticator.identity.link,
@@ -150,7 +152,8 @@ async def joiner_handshake(
         PeerFault: the other side is no member of the invite's mesh, or broke the protocol.
     """
     messages = _HandshakeStream(stream)
-    public, ephemeral = invite.public, _ephemeral()
+    public = invite.public
+    ephemeral = _ephemeral()
     opening = authentication.JOIN_OPENING + public
     handshake = Handshake(
         initiator=True,

@@ -197,7 +197,8 @@ def admit_joiner(
         )
         news = roster.merge(admissions=(admission,))
     else:
-        admission, news = roster.admissions_of(joiner)[0], RosterItems()
+        admission = roster.admissions_of(joiner)[0]
+        news = RosterItems()
     reason = roster.exclusion_reason(joiner)
     if reason:
         raise HandshakeRefused(reason)

@@ -325,7 +325,8 @@ class Link:
             Unavailable: the link has ended.
             PeerFault: the peer broke the protocol.
         """
-        message, self._peeked = self._peeked, None
+        message = self._peeked
+        self._peeked = None
         if message is not None:
             return message
         while True:

@@ -55,7 +55,9 @@ class RefusalLog:
         if now - self._since_s >= 60:
             if self._omitted:
                 log.info("dialers_refused", more=self._omitted)
-            self._since_s, self._logged, self._omitted = now, 0, 0
+            self._since_s = now
+            self._logged = 0
+            self._omitted = 0
         if self._logged < REFUSALS_LOGGED:
             self._logged += 1
             so_far = self._counts[kind]

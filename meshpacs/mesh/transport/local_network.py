@@ -61,7 +61,8 @@ class LocalNetwork:
 
         Unless the port is None, this node is announced too.
         """
-        token, opened = trio.lowlevel.current_trio_token(), ExitStack()
+        token = trio.lowlevel.current_trio_token()
+        opened = ExitStack()
 
         def found(address: str, name: str, addresses: Sequence[str]) -> None:
             with suppress(trio.RunFinishedError):

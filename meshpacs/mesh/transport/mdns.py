@@ -24,7 +24,8 @@ class Interface(ServiceListener):
         self, own: str, mesh: str, node: str, port: int, found: Callable[[str, list[str]], None]
     ) -> None:
         """`mesh` and `node` are tags. Without `node`, nothing is announced."""
-        self._mesh, self._found = mesh, found
+        self._mesh = mesh
+        self._found = found
         listed = (address for adapter in ifaddr.get_adapters() for address in adapter.ips)
         prefix = next((address.network_prefix for address in listed if address.ip == own), 32)
         self._zeroconf = Zeroconf(interfaces=[own])
@@ -78,7 +79,8 @@ class _SubnetFilter(asyncio.DatagramProtocol):
     """
 
     def __init__(self, own: IPv4Interface, receiver: asyncio.BaseProtocol) -> None:
-        self._subnet, self._receiver = own.network, cast("asyncio.DatagramProtocol", receiver)
+        self._subnet = own.network
+        self._receiver = cast("asyncio.DatagramProtocol", receiver)
 
     def datagram_received(self, data: bytes, addr: tuple[Any, int]) -> None:
         if IPv4Address(addr[0]) in self._subnet:

@@ -115,7 +115,8 @@ class Meter(Mutable):
 
     def unreached(self, at_s: float) -> None:
         """Note that the peer did not answer at this time."""
-        self.unreached_s, self.is_unreached = max(self.unreached_s, at_s), True
+        self.unreached_s = max(self.unreached_s, at_s)
+        self.is_unreached = True
 
     def set_error(self, what: str, remedy: str, wall_us: Micros) -> None:
         """Store the last error with this peer, and the remedy."""

@@ -61,8 +61,10 @@ class TokenBucket:
 
     def _pause_s(self) -> float:
         """Add the tokens since the last call. Return the seconds until the balance is zero."""
-        now_s, speed = trio.current_time(), self._speed()
-        elapsed_s, self._since_s = now_s - self._since_s, now_s
+        now_s = trio.current_time()
+        speed = self._speed()
+        elapsed_s = now_s - self._since_s
+        self._since_s = now_s
         if math.isinf(speed):
             self._tokens = 0.0
             return 0.0

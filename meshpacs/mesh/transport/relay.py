@@ -69,7 +69,8 @@ class ExpectedCall(Mutable, eq=False):
 
     def take_stream(self) -> trio.SocketStream | None:
         """The connection with the target, which the caller closes."""
-        stream, self.stream = self.stream, None
+        stream = self.stream
+        self.stream = None
         return stream
 
 
@@ -120,11 +121,13 @@ class Relay(Component):
     # ------------------------------------------------------------ members that wait for calls
 
     async def _serve_waiting(self, link: Link) -> None:
+        """Keep a member's link for calls until it falls silent, and answer its requests."""
         peer = link.peer
         self._waiting[peer] = link
         self._waiting_changed.set()
         self._waiting_changed = trio.Event()
         tried_s = -math.inf
+        # `serve` has already read the first message.
         message: Message | None = messages.AwaitCalls()
         try:
             while message is not None:
@@ -150,20 +153,20 @@ class Relay(Component):
         It tries the member's published addresses, and the host from which its link came.
         """
         member = self._members().get(link.peer)
-        seen_host = parse_address(link.address)[0]
+        seen_host, _ = parse_address(link.address)
+        if member is None or not member.addresses:
+            return ""
         addresses: dict[str, None] = {}
-        for host, port in map(parse_address, member.addresses if member is not None else ()):
+        for host, port in map(parse_address, member.addresses):
             # The member's loopback address would be this host.
             if is_loopback(seen_host) or not is_loopback(host):
                 addresses[write_address(host, port)] = None
             addresses[write_address(seen_host, port)] = None
-        if member is None or not addresses:
-            return ""
         with trio.move_on_after(TRY_S), suppress(MeshError):
-            tried = replace(member, addresses=tuple(addresses))
-            dialled = await self._dialer(tried, messages.LinkPurpose.RELAY)
-            await dialled.aclose()
-            return dialled.address
+            target = replace(member, addresses=tuple(addresses))
+            probe = await self._dialer(target, messages.LinkPurpose.RELAY)
+            await probe.aclose()
+            return probe.address
         return ""
 
     # ------------------------------------------------------------ calls
@@ -186,7 +189,8 @@ class Relay(Component):
         """
         link = self._waiting.get(target)
         if link is None:
-            member, control = self._members().get(target), self._control(target)
+            member = self._members().get(target)
+            control = self._control(target)
             if member is None or control is None or not member.takes_any_call:
                 return None
             return control if control.post(called) else None
@@ -196,19 +200,19 @@ class Relay(Component):
             return None
         return link
 
-    async def notify_again(self, told: Link, called: messages.Called) -> None:
+    async def notify_again(self, notified_link: Link, called: messages.Called) -> None:
         """Repeat a notification on each new link of the called member, until cancelled.
 
         If the member's address has changed, it has not received the one sent over the old link.
         """
-        target = told.peer
+        target = notified_link.peer
         while True:
             changed = self._waiting_changed
             link = self._waiting.get(target)
-            if link is None or link is told:
+            if link is None or link is notified_link:
                 await changed.wait()
             else:
-                told = link
+                notified_link = link
                 await self.notify(target, called)
 
     def _accept(self, link: Link, acceptance: messages.AcceptCall) -> None:
@@ -217,6 +221,7 @@ class Relay(Component):
             call.accept(link, link.address if acceptance.punches else None)
 
     async def _serve_call(self, link: Link, request: messages.Call) -> None:
+        """Pass a call on, tell the caller the result, and relay the connection if there is one."""
         if request.token in self._expected:
             raise PeerFault("It has called twice with one token.")
         punches = request.punches and self._punches.is_enabled()
@@ -228,13 +233,13 @@ class Relay(Component):
         with self.quotas.connection(link.peer, traffic):
             with self.expect(request.target, request.token) as call:
                 result = await self._pass_call_on(link, called, call)
-                answering = call.take_stream()
-            if answering is None:
+                target_stream = call.take_stream()
+            if target_stream is None:
                 await link.send(messages.CallAnswer(result))
                 return
-            async with answering:
+            async with target_stream:
                 await link.send(messages.CallAnswer(result, seen=call.seen))
-                await self._connect(link, request.target, answering, traffic)
+                await self._connect(link, request.target, target_stream, traffic)
 
     async def _refuse(
         self, link: Link, target: NodeId, called: messages.Called, setting: str
@@ -250,11 +255,11 @@ class Relay(Component):
     ) -> messages.CallResult:
         """Notify the target of the call that came over this link, and wait until it accepts."""
         with trio.move_on_after(ANSWER_S):
-            told = await self.notify(call.target, called)
-            if told is None:
+            notified_link = await self.notify(call.target, called)
+            if notified_link is None:
                 return messages.CallResult.ABSENT
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.notify_again, told, called)
+                nursery.start_soon(self.notify_again, notified_link, called)
                 await _until_accepted(call, link)
                 nursery.cancel_scope.cancel()
         if call.accepted.is_set():
@@ -262,36 +267,41 @@ class Relay(Component):
         return messages.CallResult.UNANSWERED
 
     async def _connect(
-        self, link: Link, target: NodeId, answering: trio.SocketStream, traffic: Traffic
+        self, link: Link, target: NodeId, target_stream: trio.SocketStream, traffic: Traffic
     ) -> None:
         """Forward bytes in both directions until one side closes its connection."""
-        before = self.relayed_bytes
+        bytes_before = self.relayed_bytes
         log.info("relaying", caller=short(link.peer), target=short(target))
-        async with link.detach() as calling, trio.open_nursery() as nursery:
+        async with link.detach() as caller_stream, trio.open_nursery() as nursery:
             nursery.cancel_scope.deadline = trio.current_time() + IDLE_S
-            nursery.start_soon(self._pass_on, calling, answering, nursery.cancel_scope, traffic)
-            nursery.start_soon(self._pass_on, answering, calling, nursery.cancel_scope, traffic)
+            nursery.start_soon(
+                self._forward, caller_stream, target_stream, nursery.cancel_scope, traffic
+            )
+            nursery.start_soon(
+                self._forward, target_stream, caller_stream, nursery.cancel_scope, traffic
+            )
         log.info(
             "relayed",
             caller=short(link.peer),
             target=short(target),
-            bytes=self.relayed_bytes - before,
+            bytes=self.relayed_bytes - bytes_before,
         )
 
-    async def _pass_on(
+    async def _forward(
         self,
         source: trio.SocketStream,
         sink: trio.SocketStream,
-        both: trio.CancelScope,
+        both_directions: trio.CancelScope,
         traffic: Traffic,
     ) -> None:
+        """Forward one direction within the quotas. When it ends, the other direction ends too."""
         if traffic is not Traffic.QUERIES:
             ask_for_bbr(sink)
         buffer = memoryview(bytearray(PIECE_BYTES[traffic]))
         unpaced_bytes = 0
         try:
             while count := await source.socket.recv_into(buffer):
-                both.deadline = trio.current_time() + IDLE_S
+                both_directions.deadline = trio.current_time() + IDLE_S
                 self.relayed_bytes += count
                 self.quotas.count(traffic, count)
                 # A handshake does not wait, but images that arrive packet by packet must.
@@ -304,7 +314,7 @@ class Relay(Component):
                     break
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # both members notice it and try again
-        both.cancel()
+        both_directions.cancel()
 
 
 def _traffic_of(request: messages.Call) -> Traffic:
