@@ -94,6 +94,15 @@ def test_the_link_of_a_duplicate_is_pruned_and_the_trace_names_it():
     assert list(harness.engine.traces.all()[0].duplicates) == [BERT]
 
 
+def test_a_trace_does_not_count_the_sender_among_the_pruned_links():
+    harness = Harness(NEAR)
+    for peer, ask in copies(arrives(harness, ANNA)).items():
+        harness.engine.receive(peer, Got(ask.token, prune=True), NOW)
+    arrives(harness, ANNA, 2)
+    arrives(harness, BERT, 3)
+    assert [trace.passes[0].pruned for trace in harness.engine.traces.all()] == [0, 2, 1]
+
+
 def test_queries_that_overtake_each_other_leave_one_link():
     harness = Harness(NEAR)
     order = ((BERT, 2), (ANNA, 1), (ANNA, 2), (BERT, 1))
