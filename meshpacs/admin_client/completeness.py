@@ -65,7 +65,8 @@ def completeness(report: Json | None) -> list[str]:
     answered = [member for member in asked if has_answered(member)]
     hops = max((member["hops"] for member in answered), default=0)
     distance = f", over at most {plural(hops, 'hop')}" if hops else ""
-    clinics, took = plural(len(asked), "clinic"), milliseconds(report["took_us"])
+    clinics = plural(len(asked), "clinic")
+    took = milliseconds(report["took_us"])
     sentences = [f"{len(answered)} of {clinics} answered in {took}{distance}."]
     sentences += [missing_answer(member) for member in asked if member["status"] != "answered"]
     sentences += [not_indexed(m["name"], m["unindexed"]) for m in asked if m.get("unindexed")]
@@ -127,7 +128,8 @@ def missing_answer(member: Json) -> str:
 
 
 def _reason(member: Json) -> str:
-    name, absence = str(member["name"]), member.get("absence") or {}
+    name = str(member["name"])
+    absence = member.get("absence") or {}
     has_stopped = absence.get("percent") is not None and not absence["received_since_us"]
     match member["status"]:
         case "unreachable" if member["since_us"] and has_stopped:

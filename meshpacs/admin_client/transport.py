@@ -218,7 +218,8 @@ class Client:
             )
         try:
             fault = json.loads(content)
-            what, mend = str(fault["what"]), str(fault["mend"])
+            what = str(fault["what"])
+            mend = str(fault["mend"])
         except (ValueError, KeyError, TypeError):
             what = f"{self._host}:{self._port} answered with status {response.status}, not as a "
             what += "meshpacs node does."
