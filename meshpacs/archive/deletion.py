@@ -70,7 +70,8 @@ def forget_absent_instances(tx: IndexTransaction, study_uid: str) -> None:
 
     Its lost instances are recorded as deleted, and it is no longer listed as partly fetched.
     """
-    con, study = tx.con, (study_uid,)
+    con = tx.con
+    study = (study_uid,)
     if con.execute("SELECT 1 FROM studies WHERE study_uid = ?", study).fetchone() is None:
         con.execute(
             "INSERT OR IGNORE INTO deletions"

@@ -110,7 +110,8 @@ def _check(archive: Archive) -> Disk:
         pass  # the write below fails, too
     archive.maintain_free_space()
     try:
-        free, of_index = archive.free_bytes(), archive.index_free_bytes()
+        free = archive.free_bytes()
+        of_index = archive.index_free_bytes()
     except MeshError as fault:
         return Disk(DiskState.FAILING, 0, sync_us, Problem(Health.BROKEN, fault.what, fault.mend))
     try:

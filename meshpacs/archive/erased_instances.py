@@ -39,8 +39,11 @@ from meshpacs.common.structs import Frozen
 NEVER_US = 2**63 - 1
 """A timestamp later than all others."""
 
-OWN, FETCHED = "own-", "fetched-"
-"""Name prefixes of hidden files: the instance was received directly, or fetched."""
+OWN = "own-"
+"""Name prefix of the hidden file of an instance that was received directly."""
+
+FETCHED = "fetched-"
+"""Name prefix of the hidden file of a fetched instance."""
 
 MANIFESTS = "manifests"
 """The file with a hidden study's manifests, in case the index is lost."""
@@ -98,7 +101,8 @@ class ErasedInstances:
 
     def paths_of(self, root: Digest, transfer_syntax: str) -> list[Path]:
         """The hidden files and placeholders of a content. Any thread may call this."""
-        file, found = BlobName(root, transfer_syntax, fetched=False).file, []
+        file = BlobName(root, transfer_syntax, fetched=False).file
+        found = []
         self._storage.blobs.check_folder()
         for folder, prefix in product(_listed(self.folder), (OWN, FETCHED)):
             with suppress(FileNotFoundError, NotADirectoryError):
@@ -121,7 +125,7 @@ class ErasedInstances:
         """The signed manifests that a study had when it was hidden under `name`, unverified."""
         try:
             found = msgpack.unpackb((self.folder / name / MANIFESTS).read_bytes())
-            return [each for each in found if isinstance(each, bytes)]
+            return [manifest for manifest in found if isinstance(manifest, bytes)]
         except (OSError, ValueError, TypeError):
             return []
 
@@ -139,7 +143,8 @@ class ErasedInstances:
         sent_by = {} if at_us is None else senders(self._storage, study_uid)
 
         def note(tx: IndexTransaction) -> None:
-            con, now = tx.con, wall_us()
+            con = tx.con
+            now = wall_us()
             con.execute("INSERT OR IGNORE INTO erased VALUES (?)", (study_uid,))
             con.execute(
                 "INSERT OR REPLACE INTO erased_versions VALUES (?, ?)", (study_uid, version)
@@ -194,7 +199,7 @@ class ErasedInstances:
         rows = [row for row in rows if is_erased(row.sop_uid, row.identity.root)]
         with self._storage.index.reading() as con:
             query = "SELECT sop_uid, root FROM losses WHERE study_uid = ?"
-            lost = [each for each in con.execute(query, (study_uid,)) if is_erased(*each)]
+            lost = [row for row in con.execute(query, (study_uid,)) if is_erased(*row)]
         if not rows and not lost:
             return 0
         with self._filling(name, study_uid) as folder:
@@ -239,15 +244,16 @@ class ErasedInstances:
     def _filling(self, name: str, study_uid: str) -> Iterator[Path]:
         """Yield a study's subfolder with its manifests, and make the new files' names durable."""
         query = "SELECT signed FROM manifests WHERE study_uid = ?"
-        manifests, folder = self._storage.index.column(query, study_uid), self.folder / name
+        manifests = self._storage.index.column(query, study_uid)
+        folder = self.folder / name
         self._storage.blobs.check_folder()
         with disk.disk_faults(folder):
             folder.mkdir(parents=True, exist_ok=True)
             with suppress(OSError):  # a full disk must not keep erased instances visible
                 disk.write_durably(folder / MANIFESTS, msgpack.packb(manifests))
             yield folder
-            for each in (folder, self.folder, self.folder.parent):
-                self._storage.blobs.sync_folder(each)
+            for changed_folder in (folder, self.folder, self.folder.parent):
+                self._storage.blobs.sync_folder(changed_folder)
 
     def _keep(self, name: BlobName, target: Path) -> None:
         _link(self._storage.blobs.path(name), target)
@@ -306,7 +312,8 @@ class ErasedInstances:
         Raises:
             MeshError: the disk is full or failing. What is left stays hidden.
         """
-        restored, paths = 0, dict.fromkeys(self._instances(name), True)
+        restored = 0
+        paths = dict.fromkeys(self._instances(name), True)
         if roots is not None:
             paths = {path: roots[root] for root, path in self.files(name).items() if root in roots}
         for path, may_be_own in paths.items():

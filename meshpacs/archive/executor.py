@@ -108,7 +108,8 @@ class ArchiveExecutor:
         Raises:
             IndexDamaged: a new index must be built, which the next start does.
         """
-        archive, known = self.archive, self.archive.repaired.sentences
+        archive = self.archive
+        known = self.archive.repaired.sentences
         await self.read(archive.check_index)
         steps = archive.compare_files()
         while not archive.is_checked:

@@ -95,7 +95,8 @@ def read_lines(compressed: bytes) -> Iterator[tuple[str, bytes]]:
             start = 0
             while (end := piece.find(b"\n", start)) >= 0:  # `split` searches more slowly
                 sop_uid, _, document = b"".join((*line, piece[start:end])).partition(b"\t")
-                line, start = [], end + 1
+                line = []
+                start = end + 1
                 yield sop_uid.decode("ascii"), document
             line.append(piece[start:])
     except (zlib.error, UnicodeDecodeError) as error:
@@ -199,7 +200,9 @@ class Metadata(Component):
         Raises:
             MeshError: it cannot be read.
         """
-        syntax, size, codec = entry.transfer_syntax, entry.size_bytes, self._storage.codec
+        syntax = entry.transfer_syntax
+        size = entry.size_bytes
+        codec = self._storage.codec
         read = self._reader(entry.content)
         found = write_json(read, size, syntax, codec, path, repeated)
         found[AVAILABLE_SYNTAX] = msgspec.Raw(msgspec.json.encode({"vr": "UI", "Value": [syntax]}))
@@ -221,7 +224,9 @@ def _corrected_elements(rule: Rule, read: Read, size: int, syntax: str, codec: s
     """
     if syntax in DEFLATED_SYNTAXES:
         data = InflatedWindow(read, size).peek(MAX_METADATA_BYTES + 1)
-        read, size, syntax = memory_reader(data), len(data), EXPLICIT_LITTLE
+        read = memory_reader(data)
+        size = len(data)
+        syntax = EXPLICIT_LITTLE
     else:
         size = end_of_header(read, size, syntax) or size
     return rule.new if size > MAX_METADATA_BYTES else rule.correct(read(0, size), syntax, codec)

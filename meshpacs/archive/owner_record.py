@@ -201,7 +201,8 @@ class OwnerRecord:
         Raises:
             MeshError: the record cannot be written.
         """
-        self.needs_comparison, self._fault = False, None
+        self.needs_comparison = False
+        self._fault = None
         try:
             for name in TABLES:
                 after: str | bytes = ""
@@ -242,7 +243,8 @@ class OwnerRecord:
         except disk.IndexDamaged:
             pass  # the comparison fills a new file
         except MeshError as fault:
-            self.needs_comparison, self._fault = True, fault
+            self.needs_comparison = True
+            self._fault = fault
 
     def _rows(self, query: str, *values: object) -> Iterator[Any]:
         if self._path.exists():
@@ -268,7 +270,8 @@ class OwnerRecord:
                 yield self._connection
             except sqlite3.Error as error:
                 self.close()
-                self.needs_comparison, fault = True, disk.disk_fault(error, self._path)
+                self.needs_comparison = True
+                fault = disk.disk_fault(error, self._path)
                 if isinstance(fault, disk.IndexDamaged):
                     log.warning("store_begun_anew", file=str(self._path))
                     for suffix in ("-wal", "-shm", ""):

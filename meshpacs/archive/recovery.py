@@ -200,7 +200,8 @@ def store_received(storage: Storage, report: RepairReport) -> None:
             try:
                 found.append(_read_blob(storage, path, None))
             except Refused:  # it is empty, or a part is missing
-                report.temporary_removed += path.stat().st_size > 0
+                if path.stat().st_size > 0:
+                    report.temporary_removed += 1
                 remove_file(path)
             except OSError:
                 report.damaged += 1
@@ -308,7 +309,8 @@ def _remove(path: Path) -> bool:
 
 def _subfolders_with_rows(index: IndexDatabase) -> set[str]:
     """The subfolders for which the index has contents. Each costs one lookup."""
-    found, after = set[str](), b""
+    found = set[str]()
+    after = b""
     while roots := index.column(
         "SELECT root FROM contents WHERE root > ? ORDER BY root LIMIT 1", after
     ):
@@ -326,7 +328,8 @@ def _compare_subfolder(
     fetched: bool,
 ) -> Generator[None, None, list[BlobName]]:
     """Compare one subfolder of blobs with its rows; returns the blobs to be added to the index."""
-    blobs, write = storage.blobs, storage.index.write
+    blobs = storage.blobs
+    write = storage.index.write
     rows = _read_rows(storage.index, subfolder, fetched=fetched)
     differing = [name for name, size in rows if sizes.pop(name.file, None) != size]
     yield from _remove_differing(storage, report, differing)
@@ -400,7 +403,8 @@ def _remove_lost(
     """
     lost = []
     for name in names:
-        found, path = find_content(tx.con, name.root, name.transfer_syntax), blobs.path(name)
+        found = find_content(tx.con, name.root, name.transfer_syntax)
+        path = blobs.path(name)
         if (
             found is None
             or found.name != name

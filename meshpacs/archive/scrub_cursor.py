@@ -66,7 +66,8 @@ class ScrubCursor:
     """The images of one archive, in the order of their arrival. Call it in worker threads."""
 
     def __init__(self, storage: Storage) -> None:
-        self._index, self._unreadable = storage.index, storage.unreadable
+        self._index = storage.index
+        self._unreadable = storage.unreadable
 
     def progress(self, now_us: Micros) -> RereadProgress:
         """The stored position; the beginning if none is stored."""
@@ -105,6 +106,6 @@ class ScrubCursor:
                 for content, fault in unreadable.items()
                 if (found := find_content(con, *content)) and found.number <= last
             ]
-            lost = [each.not_done() for each in losses(con)]
+            lost = [loss.not_done() for loss in losses(con)]
         new = NotDone("", "Stored after the check ended.", total - int(read), is_fault=False)
         return Tally.of(total + len(lost), int(read) - len(failed), [*failed, *lost, new])

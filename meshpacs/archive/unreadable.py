@@ -60,18 +60,18 @@ class UnreadableImages:
 
     def _read(self) -> Entries:
         entries = () if self._file is None else self._file.read()
-        return {(each.root, each.transfer_syntax): each for each in entries}
+        return {(entry.root, entry.transfer_syntax): entry for entry in entries}
 
     def all(self) -> dict[ContentKey, MeshError]:
         """All listed images, each with the fault that makes it unreadable."""
         return {
-            content: Unavailable(from_stored(each.what), from_stored(each.mend))
-            for content, each in self._read().items()
+            content: Unavailable(from_stored(entry.what), from_stored(entry.mend))
+            for content, entry in self._read().items()
         }
 
     def unindexed(self) -> set[ContentKey]:
         """The objects that a comparison of the bucket could not add to the index."""
-        return {content for content, each in self._read().items() if not each.is_indexed}
+        return {content for content, entry in self._read().items() if not entry.is_indexed}
 
     def add(self, faults: Mapping[ContentKey, MeshError], *, is_indexed: bool = True) -> bool:
         """Add images to the list, up to its limit; returns whether all of them are listed."""
@@ -86,7 +86,7 @@ class UnreadableImages:
 
     def remove(self, contents: Iterable[ContentKey]) -> None:
         removed = [*contents]
-        self._change(lambda entries: [entries.pop(each, None) for each in removed])
+        self._change(lambda entries: [entries.pop(content, None) for content in removed])
 
     def _change(self, change: Callable[[Entries], object]) -> Entries:
         """Apply `change` to the list, and return the resulting entries.

@@ -101,7 +101,8 @@ class ImportCounts(Mutable):
         self.seen += 1
         name = outcome.taken.value
         setattr(self, name, getattr(self, name) + 1)
-        self.left_out += outcome.reason is Reason.LEFT_OUT
+        if outcome.reason is Reason.LEFT_OUT:
+            self.left_out += 1
         if outcome.taken is ImportStatus.STORED:
             self.bytes += outcome.size_bytes
 
@@ -254,7 +255,8 @@ def _group(
             full or one.zip_file != group[-1].zip_file or _is_reused(one) != _is_reused(group[-1])
         ):
             yield group
-            group, size = [], 0
+            group = []
+            size = 0
         group.append(one)
         size += one.size_bytes
     if group:
@@ -262,7 +264,8 @@ def _group(
 
 
 def _outcome(source: MediaFile, result: StoreResult | MeshError) -> ImportedFile:
-    name, size = source.name, source.size_bytes
+    name = source.name
+    size = source.size_bytes
     match result:
         case StoreResult():
             return ImportedFile(name, ImportStatus(result.outcome.value), size, result=result)

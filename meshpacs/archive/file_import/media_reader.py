@@ -349,7 +349,7 @@ class ZipSource:
     @cached_property
     def _spellings(self) -> set[str]:
         """The members' paths in lower case, also without version and extension, as in `locate`."""
-        paths = (each.filename.replace("\\", "/").casefold() for each in self.members())
+        paths = (member.filename.replace("\\", "/").casefold() for member in self.members())
         names = {path.removesuffix(";1") for path in paths}
         return names | {name.rpartition(".")[0] for name in names}
 

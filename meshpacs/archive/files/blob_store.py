@@ -135,9 +135,9 @@ class BlobStore:
         folder = self.folder
         with disk.disk_faults(folder):
             folders = self.arriving, self.prepared.folder, self.staging, self.damaged
-            for each in (*folders, *self._blobs.values()):
-                each.mkdir(parents=True, exist_ok=True)
-                disk.keep_private(each)
+            for path in (*folders, *self._blobs.values()):
+                path.mkdir(parents=True, exist_ok=True)
+                disk.keep_private(path)
             for blobs in self._blobs.values():
                 _create_subfolders(blobs)
             # Sync existing folders, too: the process that created them may have been killed before

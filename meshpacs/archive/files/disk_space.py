@@ -71,9 +71,12 @@ class DiskSpace:
         """
         if not self._keep_free_bytes:
             return
-        free, kept, folder = self.free_bytes(), self.keep_free_bytes, self._images
+        free = self.free_bytes()
+        kept = self.keep_free_bytes
+        folder = self._images
         if self._is_split and (of_index := self.index_free_bytes()) < kept:
-            free, folder = of_index, self._folder
+            free = of_index
+            folder = self._folder
         if free - size < kept:
             wanted = phrase(" of {n:.1f} MiB", n=size / MIB) if size else ""
             raise DiskReserveReached(

@@ -88,7 +88,7 @@ class FolderId:
         An unused mount point does not qualify.
         """
         others = self._home_file.parent, Path(self._folder.anchor)
-        return all(are_apart(self._folder, each) for each in others)
+        return all(are_apart(self._folder, other) for other in others)
 
     def check_before_start(self) -> None:
         """Check the folder before anything is written into it.
@@ -126,7 +126,8 @@ class FolderId:
             return False
 
     def _is_usable(self) -> bool:
-        known, found = _read(self._home_file), _read(self._file)
+        known = _read(self._home_file)
+        found = _read(self._file)
         if self._accept.exists() or known == found != b"":
             return True
         if self._folder != self._archive:
@@ -145,7 +146,8 @@ class FolderId:
         If the disk is full, nothing is checked until a later start has written the id.
         """
         with suppress(OSError):
-            known, found = _read(self._home_file), _read(self._file)
+            known = _read(self._home_file)
+            found = _read(self._file)
             if self._accept.exists():
                 if known and not found and not self._has_images():
                     write_durably(self._home_file.with_name(REPLACED_FILE), known)

@@ -67,8 +67,8 @@ def _versions(signed: bytes) -> list[_Manifest]:
     """Decode a stored manifest and its competing versions, the newest first."""
     decode = msgspec.msgpack.decode
     newest = decode(signed, type=_Signed)
-    versions = newest, *(decode(each, type=_Signed) for each in newest.competing)
-    return [decode(each.manifest, type=_Manifest) for each in versions]
+    versions = newest, *(decode(version, type=_Signed) for version in newest.competing)
+    return [decode(version.manifest, type=_Manifest) for version in versions]
 
 
 def index_marks(con: sqlite3.Connection, study_uid: str, signer: bytes, signed: bytes) -> None:
@@ -77,17 +77,22 @@ def index_marks(con: sqlite3.Connection, study_uid: str, signer: bytes, signed: 
     Each series has the mark of the newest version that lists or marks it.
     """
     decode = msgspec.msgpack.decode
-    entries, found = list[InstanceEntry](), dict[str, _Mark]()
+    entries = list[InstanceEntry]()
+    found = dict[str, _Mark]()
     try:
         manifests = _versions(signed)
-        if results := [root for each in manifests for root in each.results or ()]:
+        if results := [root for manifest in manifests for root in manifest.results or ()]:
             mark_results(con, study_uid, results, signer)
-        if not any(each.additions for each in manifests):
+        if not any(manifest.additions for manifest in manifests):
             return
-        for each in manifests:
+        for manifest in manifests:
             known = {*found, *(entry.series_uid for entry in entries)}
-            found |= {e.series_uid: e for e in each.additions or () if e.series_uid not in known}
-            entries += decode(each.entries, type=list[InstanceEntry])
+            found |= {
+                added.series_uid: added
+                for added in manifest.additions or ()
+                if added.series_uid not in known
+            }
+            entries += decode(manifest.entries, type=list[InstanceEntry])
     except msgspec.DecodeError:
         return  # its readers report a damaged manifest
     added = {mark.series_uid for mark in found.values() if mark.owners}
@@ -137,8 +142,8 @@ def origins_of_instances(
 def _listed_uids(signed: bytes) -> set[str]:
     return {
         entry.sop_uid
-        for each in _versions(signed)
-        for entry in msgspec.msgpack.decode(each.entries, type=list[InstanceEntry])
+        for manifest in _versions(signed)
+        for entry in msgspec.msgpack.decode(manifest.entries, type=list[InstanceEntry])
     }
 
 

@@ -34,12 +34,11 @@ from meshpacs.common.structs import Frozen, Mutable, field
 
 T = TypeVar("T")
 
-SCHEMA_VERSION, S3_SCHEMA_VERSION = 1, 2
-"""The values of PRAGMA user_version.
+SCHEMA_VERSION = 1
+"""The value of PRAGMA user_version. An index of a newer version is refused."""
 
-An index of a newer version is refused. So older releases refuse an index whose images are in S3,
-which they would consider lost.
-"""
+S3_SCHEMA_VERSION = 2
+"""The version if images are in S3. Older releases, which would consider them lost, refuse it."""
 
 BATCH_WRITES = 256
 """Maximum writes that share one commit; far more than there are threads."""
@@ -414,7 +413,8 @@ class IndexDatabase:
         self, write: _QueuedWrite[object], transaction: IndexTransaction, *, alone: bool
     ) -> None:
         """Do one thread's work; if it fails, undo it and nothing else."""
-        rollbacks, commits = len(transaction.on_rollback), len(transaction.on_commit)
+        rollbacks = len(transaction.on_rollback)
+        commits = len(transaction.on_commit)
         if not alone:
             self._writer.execute("SAVEPOINT one")
         try:

@@ -72,7 +72,8 @@ def scan_file(file: BinaryIO, default: str) -> tuple[FileMeta, int, Header]:
     """A file's meta information, the size of its data set, and the header; see `scan`."""
     meta = file_meta_of(file.read(MAX_FILE_META_BYTES + 140))
     size = file.seek(0, SEEK_END) - meta.offset
-    read, syntax = file_reader(file, meta.offset, size), meta.transfer_syntax
+    read = file_reader(file, meta.offset, size)
+    syntax = meta.transfer_syntax
     header = scan(read, size, syntax, default, sop_class=meta.media_class, sop_uid=meta.media_uid)
     return meta, size, header
 

@@ -38,7 +38,7 @@ def group_by_patient(
     con: sqlite3.Connection, entries: Sequence[InstanceEntry]
 ) -> list[tuple[Record, list[InstanceEntry]]]:
     """Group instances by their corrected patient attributes. Absent instances are left out."""
-    rows = con.execute(_VISIBLE, (json.dumps([each.sop_uid for each in entries]),))
+    rows = con.execute(_VISIBLE, (json.dumps([entry.sop_uid for entry in entries]),))
     visible = {(uid, root): patient for uid, root, patient in rows}
     groups: dict[bytes, list[InstanceEntry]] = {}
     for entry in entries:

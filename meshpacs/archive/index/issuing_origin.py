@@ -31,7 +31,9 @@ def issuing_origin(con: sqlite3.Connection, study: int, node: NodeId) -> NodeId 
     if not is_split and not without_id:  # nearly always, so no manifest is decoded
         return None
     with_id = {
-        each.sop_uid for each in instance_values(con, study) if each.patient not in without_id
+        instance.sop_uid
+        for instance in instance_values(con, study)
+        if instance.patient not in without_id
     }
     origins = origins_of_instances(con, study_uid, with_id)
     own = f"SELECT sop_uid FROM {INSTANCES} WHERE study = ?1 AND {IS_RECEIVED}"  # noqa: S608

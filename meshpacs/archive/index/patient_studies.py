@@ -58,7 +58,8 @@ def patient_studies(
 
     Lost studies are included.
     """
-    wanted, found = set(numbers), []
+    wanted = set(numbers)
+    found = []
     for uid, patient, former in _candidates(con, [*wanted, NOT_COMPARABLE] if wanted else []):
         if patient.number in wanted:
             received, origins = _owners(con, uid, node)
@@ -171,10 +172,8 @@ def _former_ids(correction: bytes) -> frozenset[PatientId]:
 
 
 def _patient_id(record: Record) -> PatientId:
-    number, issuer = (
-        first_text(record, attributes.PATIENT_ID),
-        first_text(record, attributes.ISSUER_OF_PATIENT_ID),
-    )
+    number = first_text(record, attributes.PATIENT_ID)
+    issuer = first_text(record, attributes.ISSUER_OF_PATIENT_ID)
     return PatientId(number.strip(" \0"), issuer.strip(" \0"))
 
 

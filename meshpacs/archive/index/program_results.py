@@ -18,8 +18,11 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import stripped_text, tag_of
 from meshpacs.query.reported_images import REPORT_MODALITIES
 
-EDITOR_MODEL, INTERFACE_MODEL = "meshpacs editor", "meshpacs interface"
-"""Manufacturer's Model Name of signed reports, and of those from practice software."""
+EDITOR_MODEL = "meshpacs editor"
+"""Manufacturer's Model Name of signed reports."""
+
+INTERFACE_MODEL = "meshpacs interface"
+"""Manufacturer's Model Name of reports from practice software."""
 
 NOT_FINAL = {
     "VerificationFlag": "UNVERIFIED",
@@ -45,7 +48,7 @@ def mark_received(con: sqlite3.Connection, header: Header, root: bytes) -> None:
         return stripped_text(header.record, tag)
 
     codes = header.record.get(tag_of("ConceptNameCodeSequence"), ())
-    titles = {stripped_text(each, CODE_VALUE) for each in codes if not isinstance(each, str)}
+    titles = {stripped_text(code, CODE_VALUE) for code in codes if not isinstance(code, str)}
     if titles & {*REPORT_TITLES} and is_flagged(text_of):
         known = "SELECT 1 FROM contents WHERE root = ?1 UNION SELECT 1 FROM losses WHERE root = ?1"
         if not con.execute(known, (root,)).fetchone():
@@ -67,7 +70,9 @@ def program_results(
     con: sqlite3.Connection, entries: Iterable[InstanceEntry]
 ) -> list[InstanceEntry]:
     """Those of the instances that are marked as a program's results."""
-    documents = {e.root.hex().upper(): e for e in entries if e.modality in REPORT_MODALITIES}
+    documents = {
+        entry.root.hex().upper(): entry for entry in entries if entry.modality in REPORT_MODALITIES
+    }
     if not documents:
         return []
     query = "SELECT value FROM json_each(?) WHERE value IN program_results"

@@ -75,14 +75,14 @@ class ReadableParts:
             return None
         if not (entries := self._reader.own_part(study_uid)):
             return None
-        by_uid = {each.sop_uid: each for each in entries}
+        by_uid = {entry.sop_uid: entry for entry in entries}
         instances = study_values.instance_values(self._con, study)
-        if not (own := [each for each in instances if each.sop_uid in by_uid]):
+        if not (own := [instance for instance in instances if instance.sop_uid in by_uid]):
             return None
         own = _own_values(self._con, study_uid, own, self._read_header)
-        shared = {each.series for each in instances if each.sop_uid not in by_uid}
+        shared = {instance.series for instance in instances if instance.sop_uid not in by_uid}
         record = _record(self._con, study, own) | _summary(
-            own, [by_uid[each.sop_uid] for each in own]
+            own, [by_uid[instance.sop_uid] for instance in own]
         )
         state = StudyState(study_uid, study_root(entries), len(entries))
         return ReadablePart(record, _series(own, shared), state)
@@ -106,9 +106,10 @@ class ReadableParts:
         columns = "t.study, study_uid, t.record, v.record, v.patient, v.series_record"
         joins = "CROSS JOIN series USING (study) CROSS JOIN study_values v USING (series)"
         for study, uid, packed, *values in self._joint_rows(columns, joins):
-            row, instance = unpack(packed), Record()
-            for each in filter(None, values):
-                instance |= unpack(each)
+            row = unpack(packed)
+            instance = Record()
+            for level_values in filter(None, values):
+                instance |= unpack(level_values)
             has_other_value = any(
                 instance.get(tag, ()) not in ((), row.get(tag)) for tag in matched
             )
@@ -135,7 +136,11 @@ def record_of_part(
     read_header: ReadHeader,
 ) -> Record:
     """The patient and study attributes of some instances in one row of the table of studies."""
-    own = [each for each in study_values.instance_values(con, study) if each.sop_uid in sop_uids]
+    own = [
+        instance
+        for instance in study_values.instance_values(con, study)
+        if instance.sop_uid in sop_uids
+    ]
     return _record(con, study, _own_values(con, study_uid, own, read_header))
 
 
@@ -147,7 +152,7 @@ def _own_values(
 ) -> list[InstanceValues]:
     """The instances of a part, without any value that may be another owner's."""
     verified = study_values.verified_values(con, own, read_header)
-    return verified or [_without_assumed_values(each, study_uid) for each in own]
+    return verified or [_without_assumed_values(instance, study_uid) for instance in own]
 
 
 def _without_assumed_values(instance: InstanceValues, study_uid: str) -> InstanceValues:
@@ -162,20 +167,21 @@ def _without_assumed_values(instance: InstanceValues, study_uid: str) -> Instanc
 
 
 def _record(con: sqlite3.Connection, study: int, own: Collection[InstanceValues]) -> Record:
-    patient = study_values.first_patient(each.patient for each in own)
+    patient = study_values.first_patient(instance.patient for instance in own)
     (row,) = con.execute("SELECT record FROM studies WHERE study = ?", (study,))
     if patient.get(ISSUER_OF_PATIENT_ID) != unpack(row[0]).get(ISSUER_OF_PATIENT_ID):
-        patient.pop(ISSUER_OF_PATIENT_ID, None)  # an addition's, which does not count
-    sources = sorted({(each.precedence, each.study) for each in own})
+        # The issuer of an added series does not count.
+        patient.pop(ISSUER_OF_PATIENT_ID, None)
+    sources = sorted({(instance.precedence, instance.study) for instance in own})
     return patient | first_values(unpack(packed) for _, packed in sources)
 
 
 def _summary(own: Collection[InstanceValues], entries: Collection[InstanceEntry]) -> Record:
     """The study attributes that sum up some instances."""
     return {
-        MODALITIES: tuple(sorted({each.modality for each in entries} - {""})),
-        SOP_CLASSES: tuple(sorted({each.sop_class for each in entries})),
-        STUDY_SERIES: (str(len({each.series for each in own})),),
+        MODALITIES: tuple(sorted({entry.modality for entry in entries} - {""})),
+        SOP_CLASSES: tuple(sorted({entry.sop_class for entry in entries})),
+        STUDY_SERIES: (str(len({instance.series for instance in own})),),
         STUDY_INSTANCES: (str(len(own)),),
     }
 
@@ -183,13 +189,13 @@ def _summary(own: Collection[InstanceValues], entries: Collection[InstanceEntry]
 def _series(own: Iterable[InstanceValues], shared: Collection[int]) -> dict[int, SeriesPart]:
     """Group instances by series. The `shared` series have other instances, too."""
     grouped: dict[int, list[InstanceValues]] = {}
-    for each in own:
-        grouped.setdefault(each.series, []).append(each)
+    for instance in own:
+        grouped.setdefault(instance.series, []).append(instance)
     return {
         series: SeriesPart(
             uid=instances[0].series_uid,
             record=unpack(instances[0].series_record) | {SERIES_INSTANCES: (str(len(instances)),)},
-            sop_uids={each.sop_uid for each in instances},
+            sop_uids={instance.sop_uid for instance in instances},
             is_whole=series not in shared,
         )
         for series, instances in grouped.items()

@@ -155,8 +155,8 @@ def count_by_origins(
         (listed,),
     )
     for origins, is_received, count in rows:
-        signers = (NodeId(bytes.fromhex(each)) for each in json.loads(origins))
-        counts[frozenset((*signers, *[node] * is_received))] += count
+        signers = (NodeId(bytes.fromhex(origin)) for origin in json.loads(origins))
+        counts[frozenset((*signers, node) if is_received else signers)] += count
     return counts
 
 
@@ -175,6 +175,7 @@ def indexed_patients(
         select = f"SELECT study, study_uid, birth_date, record FROM studies WHERE {test}"  # noqa: S608
         for row, uid, day, packed in con.execute(select, (value,)):
             record = unpack(packed)
-            name, number = stripped_text(record, PATIENT_NAME), stripped_text(record, PATIENT_ID)
+            name = stripped_text(record, PATIENT_NAME)
+            number = stripped_text(record, PATIENT_ID)
             found.append(IndexedPatient(row, uid, day if isinstance(day, int) else 0, name, number))
     return found

@@ -38,7 +38,7 @@ def is_owned(node: NodeId, predecessors: Iterable[NodeId]) -> str:
 
     Unlike for `Ownership.owns`, an erased part counts, and a mark in another's manifest does not.
     """
-    origins = ", ".join(f"x'{each.hex()}'" for each in (node, *predecessors))
+    origins = ", ".join(f"x'{owner.hex()}'" for owner in (node, *predecessors))
     received = is_received(study="t", node=f"x'{node.hex()}'")
     return (
         "(t.study IN received_studies AND EXISTS (SELECT 1 FROM series"  # noqa: S608

@@ -29,7 +29,7 @@ def _has(tag: int, value: str, table: str = "") -> str:
     return f"instr({table and table + '.'}record, x'{pack({tag: (value,)})[1:].hex()}')"
 
 
-_HAS_TITLE = " OR ".join(_has(CODE_VALUE, each) for each in REPORT_TITLES)
+_HAS_TITLE = " OR ".join(_has(CODE_VALUE, title) for title in REPORT_TITLES)
 
 _IS_REPORT = f"modality IN {REPORT_MODALITIES} AND ({_HAS_TITLE})"
 
@@ -47,11 +47,11 @@ If its condition changes, the index needs a new name.
 
 def _may_have(modalities: Iterable[str]) -> str:
     """An SQL condition that spares most studies a look at their series."""
-    return " OR ".join(f"instr(modalities, '{each}')" for each in sorted(modalities))
+    return " OR ".join(f"instr(modalities, '{modality}')" for modality in sorted(modalities))
 
 
 def _is_series_of(modalities: Iterable[str]) -> str:
-    return " OR ".join(_has(tag_of("Modality"), each, "s") for each in sorted(modalities))
+    return " OR ".join(_has(tag_of("Modality"), modality, "s") for modality in sorted(modalities))
 
 
 def _number_after(text: str) -> str:

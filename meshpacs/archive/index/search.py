@@ -283,7 +283,8 @@ class Search:
         self._withheld = withheld
         self._reader = withheld if isinstance(withheld, ReaderFilter) else None
         if self._reader is not None and is_for_upkeep(query):
-            self._reader, self._tags = None, {attributes.STUDY_INSTANCE_UID}
+            self._reader = None
+            self._tags = {attributes.STUDY_INSTANCE_UID}
         self._names_patients = query.level is not Level.IMAGE and self._tags >= COMPARED_TAGS
         """Whether rows get `Row.patients`."""
         self._parts = (
@@ -323,19 +324,22 @@ class Search:
         """The next matches of a sorted list. Two rows of one study stay together."""
         conditions, selective = self._sorted_conditions(order)
         if order.column != AGE:
-            self._matcher, self._matches = folding_matcher, folding_matcher(self._query)
+            self._matcher = folding_matcher
+            self._matches = folding_matcher(self._query)
         rows: list[Row] = []
-        last, displaced = ("", ""), self._displaced(partial(sort_key, column=order.column))
+        last = ("", "")
+        displaced = self._displaced(partial(sort_key, column=order.column))
         state_columns = f"{READING}, {self._issuers.is_owned}, {NEEDS_REPORT}"
         if order.column == AGE:  # QIDO-RS has no use for them
             state_columns = "0, NULL, NULL, 0, NULL"
         reading = f"SELECT {STUDY_COLUMNS}, {state_columns} FROM studies t WHERE study = ?"  # noqa: S608
         found_by_sql = sorted_studies(self._con, order, conditions, selective=selective)
         if self._text is not None:
-            found_by_sql = (each for each in found_by_sql if each[2] in self._text.studies)
+            found_by_sql = (row for row in found_by_sql if row[2] in self._text.studies)
         for key, uid, study in self._with_displaced(found_by_sql, order, displaced):
             row = self._con.execute(reading, (study,)).fetchone()
-            record, state = self._study(row), _Source(row[2], study, uid, row[3])
+            record = self._study(row)
+            state = _Source(row[2], study, uid, row[3])
             if not self._matches(record) or self._hides(state, record):
                 continue
             if len(rows) >= limit or (len(rows) >= order.count and (key, uid) != last):
@@ -355,7 +359,8 @@ class Search:
     def _sorted_within_studies(self, order: Order, limit: int) -> SearchResult:
         """The next series or instances of a sorted list. Rows of one position stay together."""
         rows: list[Row] = []
-        last, displaced = None, self._displaced(partial(sort_key, column=AGE))
+        last = None
+        displaced = self._displaced(partial(sort_key, column=AGE))
         for studies in self._studies_by_age(order, displaced):
             matches = (
                 (position, self._row(number, study, record))
@@ -388,7 +393,8 @@ class Search:
             selective = few is not None
         found = sorted_studies(self._con, by_age, conditions, selective=selective)
         found = self._with_displaced(found, by_age, displaced)
-        studies, count = groupby(found, itemgetter(0, 1)), 1  # a study has a row for each patient
+        studies = groupby(found, itemgetter(0, 1))  # a study has a row for each patient
+        count = 1
         while batch := [study for _, rows in islice(studies, count) for _, _, study in rows]:
             yield batch
             count = min(2 * count, STUDIES_TOGETHER)
@@ -424,8 +430,13 @@ class Search:
 
     def _has_candidate(self) -> Condition | None:
         """The condition that a study has a series or instance that may match; None: any may."""
-        level, of_study = self._match_level, conditions_of(self._query, Level.STUDY)
-        lower = [each for each in conditions_of(self._query, level) if each not in of_study]
+        level = self._match_level
+        of_study = conditions_of(self._query, Level.STUDY)
+        lower = [
+            condition
+            for condition in conditions_of(self._query, level)
+            if condition not in of_study
+        ]
         if not lower:
             return None
         tests = " AND ".join(text for text, _ in lower)
@@ -435,7 +446,8 @@ class Search:
 
     def _sorted_conditions(self, order: Order) -> tuple[list[Condition], bool]:
         """The conditions of a sorted list, and whether they leave few enough studies to sort."""
-        con, keys = self._con, dict(self._query.keys)
+        con = self._con
+        keys = dict(self._query.keys)
         folding = () if order.column == AGE else (DESCRIPTION, REFERRER)
         folded = {tag: keys.pop(tag) for tag in folding if tag in keys}
         conditions = conditions_of(replace(self._query, keys=tuple(keys.items())), Level.STUDY)
@@ -518,7 +530,8 @@ class Search:
         """The rows of all instances of a study, without matching them, and without states."""
         is_whole = not self._is_left_out(study_uid)
         all_series = f"SELECT {COLUMNS[Level.SERIES]} {FROM[Level.SERIES]} WHERE t.study_uid = ?"
-        instances, tags = "SELECT sop_uid, record FROM instances WHERE series = ?", self._tags
+        instances = "SELECT sop_uid, record FROM instances WHERE series = ?"
+        tags = self._tags
         for series in self._con.execute(all_series, (study_uid,)).fetchall():
             part = self._series_part(series)
             if part is None and not is_whole:
@@ -555,7 +568,7 @@ class Search:
         studies = {} if self._parts is None else self._studies_of(patient)
         if not all(map(self._is_left_out, studies.values())):
             return None
-        return next(filter(None, (self._part(*each) for each in studies.items())), None)
+        return next(filter(None, (self._part(*item) for item in studies.items())), None)
 
     def _hides(self, source: _Source, candidate: Record) -> bool:
         """Whether a candidate must be left out of the result.
@@ -607,7 +620,7 @@ class Search:
         the only studies to read.
         """
         rows = self._rows_found(after, studies)
-        if moved := [each for each in displaced if studies is None or each in studies]:
+        if moved := [study for study in displaced if studies is None or study in studies]:
             own = self._rows_of(moved, has_key=after is not None)
             skipped = {row[0] for row in own}
             rows = heapq.merge(
@@ -619,7 +632,8 @@ class Search:
             if self._match_level is Level.PATIENT:
                 yield self._position(row), _Source(row[0]), self._patient(row[0])
                 continue
-            record, series = dict(self._study(row)), 0
+            record = dict(self._study(row))
+            series = 0
             if self._match_level is not Level.STUDY:
                 record.update(self._series(row))
                 series = row[9]
@@ -633,7 +647,8 @@ class Search:
 
     def _rows_of(self, studies: list[int], *, has_key: bool) -> list[tuple[Any, ...]]:
         """All rows of some studies in the form of `_rows_found`, sorted by position."""
-        level, of_patients = self._match_level, self._query.level is Level.PATIENT
+        level = self._match_level
+        of_patients = self._query.level is Level.PATIENT
         test = IN_STUDIES
         if level is Level.PATIENT:
             test = f"p.patient IN (SELECT patient FROM studies t WHERE {test})"  # noqa: S608
@@ -659,7 +674,9 @@ class Search:
             rows = min(self._query.limit, MAX_ROWS_PER_HOLDER)
             conditions += filter(None, [few_candidates(self._con, self._query, level, rows)])
         exact = is_exact(conditions)
-        tables, key, order = FROM[level], "''", ORDER[level]
+        tables = FROM[level]
+        key = "''"
+        order = ORDER[level]
         if after is not None:
             key = UNIQUE_COLUMNS[self._query.level]
             order = f"{key}, {ORDER[self._query.level]}"
@@ -738,7 +755,8 @@ class Search:
         clinic.
         """
         self._origin = None
-        missing, issuers = universal(record.get(attributes.ISSUER_OF_PATIENT_ID, ())), self._issuers
+        missing = universal(record.get(attributes.ISSUER_OF_PATIENT_ID, ()))
+        issuers = self._issuers
         if not (issuers.own or issuers.by_node or issuers.node):
             return
         if not missing or universal(record.get(attributes.PATIENT_ID, ())):
@@ -755,7 +773,8 @@ class Search:
         def holds(statement: str) -> bool:
             return self._con.execute(statement, (number, self._issuers.node)).fetchone() is not None
 
-        issuers, of_study = self._issuers, level is Level.STUDY
+        issuers = self._issuers
+        of_study = level is Level.STUDY
         facts = FACTS_OF_STUDY if of_study else FACTS_OF_PATIENT
         own, is_joint = self._con.execute(facts, (number, issuers.node)).fetchone()
         if is_joint:

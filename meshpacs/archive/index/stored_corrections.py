@@ -189,7 +189,7 @@ def pack_correction(correction: Correction) -> bytes:
 @lru_cache(maxsize=64)
 def unpack_correction(packed: bytes) -> Correction:
     """Deserialize a correction of the index."""
-    return tuple(Rule(*each) for each in msgpack.unpackb(packed))
+    return tuple(Rule(*rule) for rule in msgpack.unpackb(packed))
 
 
 @lru_cache(maxsize=256)
@@ -252,7 +252,8 @@ def corrected_data(
         data = bytes(corrections.corrected(data, transfer_syntax, new, codec))
         record = record | rule.values
     for label in labels:
-        own, labelled = patient_of(record), patient_of(label.stored)
+        own = patient_of(record)
+        labelled = patient_of(label.stored)
         if own.number in ("", labelled.number) and not is_mixed((own, labelled)):
             return relabelled(data, transfer_syntax, record, label, codec)
     return data

@@ -133,7 +133,7 @@ def assume_missing_values(con: sqlite3.Connection, study: int) -> None:
         (study,),
     ).fetchall()
     for series, sop_class, modality, *records in rows:
-        record = {tag: value for each in records for tag, value in unpack(each).items()}
+        record = {tag: value for packed in records for tag, value in unpack(packed).items()}
         values = _values(sop_class, modality, record)
         con.execute("INSERT INTO study_values VALUES (?, '', ?, ?, 1, ?, ?)", (series, *values))
 
@@ -228,23 +228,24 @@ def verified_values(
 
     Returns None if such a file cannot be read.
     """
-    verified, by_series = [], dict[int, InstanceValues]()
-    for each in part:
-        if not each.is_assumed:
-            verified.append(each)
+    verified = []
+    by_series = dict[int, InstanceValues]()
+    for instance in part:
+        if not instance.is_assumed:
+            verified.append(instance)
             continue
-        if each.series not in by_series:
-            if (header := read_header(con, each.sop_uid)) is None:
+        if instance.series not in by_series:
+            if (header := read_header(con, instance.sop_uid)) is None:
                 return None
             values = _values(header.sop_class, header.modality, header.record)
-            by_series[each.series] = each._replace(
+            by_series[instance.series] = instance._replace(
                 precedence=values.precedence,
                 study=values.record,
                 patient=values.patient,
                 series_record=pack(header.part(Level.SERIES)),
                 is_assumed=False,
             )
-        verified.append(by_series[each.series]._replace(sop_uid=each.sop_uid))
+        verified.append(by_series[instance.series]._replace(sop_uid=instance.sop_uid))
     return verified
 
 
@@ -275,8 +276,10 @@ def patients_of(
     patients = []
     rows = con.execute("SELECT study FROM studies WHERE study_uid = ?", (study_uid,)).fetchall()
     for (study,) in rows:
-        if part := [each for each in instance_values(con, study) if each.sop_uid in sop_uids]:
+        if part := [
+            instance for instance in instance_values(con, study) if instance.sop_uid in sop_uids
+        ]:
             if (verified := verified_values(con, part, read_header)) is None:
                 return None
-            patients.append(first_patient(each.patient for each in verified))
+            patients.append(first_patient(instance.patient for instance in verified))
     return patients

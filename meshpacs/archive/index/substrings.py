@@ -39,10 +39,14 @@ NUMBERS = {
 A whole Study ID is not an exact condition like the other two: some modalities always write 1.
 """
 
-PENDING, TOO_LONG = 0, -1
-"""The terms of studies that are not indexed yet, and of those with a text that is too long."""
+PENDING = 0
+"""The term of studies that are not indexed yet."""
 
-TERM_CHARACTERS, SUFFIX_CHARACTERS = 200, 12
+TOO_LONG = -1
+"""The term of studies with a text that is too long."""
+
+TERM_CHARACTERS = 200
+SUFFIX_CHARACTERS = 12
 
 EDGE = "\n"
 """Stands before and after a name, so that a key's beginning finds only beginnings."""
@@ -130,11 +134,11 @@ def _selection(tag: int, texts: list[str]) -> Condition | None:
 def _part(tag: int, text: str) -> str:
     """The longest text that a term contains if it matches one value of a key; may be empty."""
     if tag == DESCRIPTION:
-        return max((each.strip() for each in re.split("[*?]", _folded(text))), key=len)
+        return max((part.strip() for part in re.split("[*?]", _folded(text))), key=len)
     if "?" in text:
         return name_part(text)
     parts = (p for group in fold_groups(text) for p in re.split("[*?]", EDGE + group + EDGE))
-    return max((each for each in parts if each.strip(EDGE)), key=len, default="")
+    return max((part for part in parts if part.strip(EDGE)), key=len, default="")
 
 
 def _folded(text: str) -> str:
@@ -162,7 +166,7 @@ def index_pending(tx: IndexTransaction) -> int:
     ).fetchall()
     studies: dict[str, list[int]] = {}
     for study, *records in rows:  # the patient's record can have further names
-        for text in {text for each in records if each for text in _terms(unpack(each))}:
+        for text in {text for record in records if record for text in _terms(unpack(record))}:
             studies.setdefault(text, []).append(study)
     terms = {text: _add_term(con, text) for text in sorted(studies)}
     pairs = sorted({(terms[text], study) for text in studies for study in studies[text]})
@@ -176,7 +180,7 @@ def index_pending(tx: IndexTransaction) -> int:
 
 def _terms(record: Record) -> Iterator[str]:
     for tag, kind in KINDS.items():
-        for value in (each for each in record.get(tag, ()) if isinstance(each, str)):
+        for value in (value for value in record.get(tag, ()) if isinstance(value, str)):
             if tag == DESCRIPTION:
                 yield kind + _folded(value)
             else:

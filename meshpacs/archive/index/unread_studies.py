@@ -42,7 +42,7 @@ class UnreadStudies:
     def own(self, node: NodeId, predecessors: Collection[NodeId]) -> list[int]:
         """The rows of the studies that may be this node's and unread."""
         count = "SELECT count(*) FROM manifests WHERE origin = ?"
-        inherited = [self._index.fetch_one(count, each) for each in predecessors]
+        inherited = [self._index.fetch_one(count, node) for node in predecessors]
         may_own = f"(t.study IN received_studies OR {is_owned(node, predecessors)})"
         return self._own.rows(f"{may_own} AND {WAITS}", inherited)
 
@@ -100,7 +100,9 @@ class _Candidates:
         """The studies' rows. All are tested again if the condition or its `basis` is new."""
         with self._lock, self._index.reading() as con:
             if (condition, basis) != (self._condition, self._basis):
-                self._condition, self._basis, self._changed = condition, basis, -1
+                self._condition = condition
+                self._basis = basis
+                self._changed = -1
             self._follow_results(con)
             while (last := con.execute(_STEP_END, (self._changed,)).fetchone()[0]) is not None:
                 self._test(con, "changed > ? AND changed <= ?", self._changed, last)
@@ -131,6 +133,8 @@ class _Candidates:
     def _test(self, con: sqlite3.Connection, selection: str, *values: object) -> None:
         tested = f"SELECT json_group_array(study) FROM studies t WHERE {selection}"  # noqa: S608
         passed = f"{tested} AND {self._condition} AND NOT {IS_REPORTED}"
-        old, new = (json.loads(con.execute(e, values).fetchone()[0]) for e in (tested, passed))
+        old, new = (
+            json.loads(con.execute(query, values).fetchone()[0]) for query in (tested, passed)
+        )
         self._rows.difference_update(old)
         self._rows.update(new)

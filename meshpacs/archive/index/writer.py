@@ -301,8 +301,10 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
     """
     found = _find_study(tx, header)
     row = found or _StudyRow(_add_study(tx, _without_added_issuer(tx.con, header)))
-    study, series = row.study, row.series
-    con, new_series = tx.con, series is None
+    study = row.study
+    series = row.series
+    con = tx.con
+    new_series = series is None
     if new_series:
         series = con.execute(
             "INSERT INTO series (study, series_uid, instance_count, record) VALUES (?, ?, 1, ?)",
@@ -432,8 +434,8 @@ def _row_of_person(
     con: sqlite3.Connection, select: str, key: tuple[str, ...], instance: Record
 ) -> _StudyRow | None:
     """The row that an instance joins. That of the same person comes before a doubtful one."""
-    studies = [_StudyRow._make((*each[:6], each[6:])) for each in con.execute(select, key)]
-    rows = [e for e in studies if not is_another_persons(con, e.study, e.record, instance)]
+    studies = [_StudyRow._make((*row[:6], row[6:])) for row in con.execute(select, key)]
+    rows = [row for row in studies if not is_another_persons(con, row.study, row.record, instance)]
     if len(rows) > 1:
         rows.sort(
             key=lambda row: not compare_records(unpack(row.record), instance, Ids.LINKED).is_same
@@ -486,11 +488,12 @@ def forget_removed_values(tx: IndexTransaction, study_uid: str) -> None:
     for study, packed in tx.con.execute(select, (study_uid,)).fetchall():
         instances = study_values.instance_values(tx.con, study)
         first_records: dict[int, bytes] = {}
-        for each in instances:
-            first_records.setdefault(each.series, each.series_record)
+        for instance in instances:
+            first_records.setdefault(instance.series, instance.series_record)
         for series, first in first_records.items():
             study_values.set_series_record(tx.con, series, first)
-        left, before = study_values.first_patient(e.patient for e in instances), unpack(packed)
+        left = study_values.first_patient(instance.patient for instance in instances)
+        before = unpack(packed)
         record = before | {tag: left.get(tag, ()) for tag in _present(packed) & PATIENT_TAGS}
         if record != before:
             with suppress(sqlite3.IntegrityError):  # another row of the study has that patient
@@ -526,7 +529,8 @@ def _add_study(tx: IndexTransaction, header: Header) -> int:
 
 def _find_patient(tx: IndexTransaction, study: Record, study_uid: str) -> int:
     """The row of a study's patient, who is added or completed if necessary."""
-    con, patient_id = tx.con, _joined(study, attributes.PATIENT_ID)
+    con = tx.con
+    patient_id = _joined(study, attributes.PATIENT_ID)
     record = {tag: value for tag, value in study.items() if tag in TAGS[Level.PATIENT]}
     issuer = _joined(study, attributes.ISSUER_OF_PATIENT_ID)
     key = (patient_id, issuer, _key_name(study), "" if patient_id else study_uid)

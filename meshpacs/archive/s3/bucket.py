@@ -77,7 +77,8 @@ class Bucket:
 
     def try_out(self) -> None:
         """Make each kind of request that an archive needs, and leave nothing behind."""
-        name, data = f"probe-{secrets.token_hex(8)}", os.urandom(64)
+        name = f"probe-{secrets.token_hex(8)}"
+        data = os.urandom(64)
         self._client.put(name, [data])
         found = self._client.get(name, 16, 16)
         self._client.delete(name)
@@ -118,7 +119,8 @@ class Bucket:
         Raises:
             FileDamaged: the blob is not intact.
         """
-        content, size = object_id(found.name), found.offset + found.content.size_bytes
+        content = object_id(found.name)
+        size = found.offset + found.content.size_bytes
         sealed = self._sealed(found, file)
         parts = iter(lambda: b"".join(islice(sealed, PART_SEGMENTS)), b"")
         self._client.put(self._key.name(content), parts)
@@ -132,8 +134,10 @@ class Bucket:
             )
 
     def _sealed(self, found: StoredContent, file: BinaryIO) -> Iterator[bytes]:
-        content, size = object_id(found.name), found.offset + found.content.size_bytes
-        digests, last = LeafDigests(), encryption.segment_count(size) - 1
+        content = object_id(found.name)
+        size = found.offset + found.content.size_bytes
+        digests = LeafDigests()
+        last = encryption.segment_count(size) - 1
         for number in range(last + 1):
             data = file.read(encryption.SEGMENT_BYTES)
             digests.update(
@@ -168,9 +172,11 @@ class ObjectFile(RemoteBlob):
 
     def __init__(self, segment: Callable[[int], encryption.Segment]) -> None:
         self._segment = segment
-        self._number, self._present = 0, segment(0)
+        self._number = 0
+        self._present = segment(0)
         self._position = 0
-        self.size_bytes, self.fetched = self._present.file_bytes, self._present.fetched
+        self.size_bytes = self._present.file_bytes
+        self.fetched = self._present.fetched
 
     def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
         self._position = offset + (0, self._position, self.size_bytes)[whence]
@@ -178,11 +184,13 @@ class ObjectFile(RemoteBlob):
 
     def readinto(self, buffer: "WriteableBuffer", /) -> int:
         view = memoryview(buffer)
-        wanted, count = min(len(view), self.size_bytes - self._position), 0
+        wanted = min(len(view), self.size_bytes - self._position)
+        count = 0
         while count < wanted:
             number, start = divmod(self._position, encryption.SEGMENT_BYTES)
             if number != self._number:
-                self._number, self._present = number, self._segment(number)
+                self._present = self._segment(number)  # first, since the download may fail
+                self._number = number
             if self._present.file_bytes != self.size_bytes:
                 raise ObjectUnavailable("An image was replaced while it was read.", "Try again.")
             piece = memoryview(self._present.data)[start : start + wanted - count]

@@ -26,7 +26,8 @@ from meshpacs.common.structs import Frozen
 
 CONNECTIONS = 32
 
-CONNECT_S, READ_S = 5, 30
+CONNECT_S = 5
+READ_S = 30
 
 ATTEMPTS = 3
 
@@ -199,7 +200,8 @@ class S3Client:
             raise faults.of_object(fault, ObjectUnavailable) from fault
 
     def _put(self, name: str, parts: Iterable[bytes]) -> None:
-        remaining, at = iter(parts), self._at(name)
+        remaining = iter(parts)
+        at = self._at(name)
         first, second = next(remaining), next(remaining, None)
         if second is None:
             with self._request():
@@ -238,10 +240,13 @@ class S3Client:
             raise faults.of_object(fault, ObjectUnavailable) from fault
 
     def _delete(self, name: str) -> None:
-        at, versions = self._at(name), []
+        at = self._at(name)
+        versions = []
         try:
             listed = self._listed("list_object_versions", name, "Versions", "DeleteMarkers")
-            versions = [each.get("VersionId") for each in listed if each["Key"] == at["Key"]]
+            versions = [
+                version.get("VersionId") for version in listed if version["Key"] == at["Key"]
+            ]
         except BucketUnavailable as fault:
             if fault.code not in ("NotImplemented", "501"):
                 raise
@@ -262,8 +267,8 @@ class S3Client:
 
     def objects(self) -> Iterator[tuple[str, int, datetime]]:
         """Name, size and time of upload of all objects."""
-        for each in self._listed("list_objects_v2", "", "Contents"):
-            yield each["Key"].removeprefix(self._prefix), each["Size"], each["LastModified"]
+        for entry in self._listed("list_objects_v2", "", "Contents"):
+            yield entry["Key"].removeprefix(self._prefix), entry["Size"], entry["LastModified"]
 
     def _listed(self, operation: str, name: str, *keys: str) -> Iterator[Any]:
         paginator = self._s3.get_paginator(operation)

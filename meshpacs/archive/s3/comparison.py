@@ -108,11 +108,13 @@ def _add_objects(
         if found and found.offset + found.content.size_bytes != sizes[content]
         if (written := _examine(storage, bucket, content))
     ]
-    hidden = [each for each, found in known.items() if not found and each.root in hidden_roots]
-    new = [each for each, found in known.items() if not found and each.root not in hidden_roots]
+    hidden = [name for name, found in known.items() if not found and name.root in hidden_roots]
+    new = [name for name, found in known.items() if not found and name.root not in hidden_roots]
     examined = workers.each(partial(_examine, storage, bucket), new)
     instances = {content: future.result() for content, future in examined.items()}
-    for uid in {each.header.study_uid for each in instances.values() if each and each.own}:
+    for uid in {
+        instance.header.study_uid for instance in instances.values() if instance and instance.own
+    }:
         on_found(uid)
 
     def add(tx: IndexTransaction) -> None:

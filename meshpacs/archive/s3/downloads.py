@@ -28,8 +28,11 @@ from meshpacs.common.structs import Mutable, field
 
 REQUESTS = 8
 
-AHEAD_FILES, AHEAD_BYTES = 32, 16 * MIB
-"""Maximum read-ahead for one reader. It begins with two files."""
+AHEAD_FILES = 32
+"""The most files that are read ahead for one reader. Read-ahead begins with two."""
+
+AHEAD_BYTES = 16 * MIB
+"""The most bytes that are read ahead for one reader."""
 
 MEMORY_BYTES = 48 * MIB
 
@@ -184,22 +187,26 @@ class Downloads:
 
         Only files of the same series are requested, unless the reader has just switched series.
         """
-        study = next((each for each in self._studies if name in each.positions), None)
+        study = next((study for study in self._studies if name in study.positions), None)
         study = study or self._load_study(name)
         at = study.positions.get(name)
         if at is None or (study.reads and at == study.last):
             return
         series = study.files[at].series
         stays = not study.reads or study.files[study.last].series == series
-        study.reads, study.last = study.reads + 1, at
-        count, size, window = min(2 * study.reads, AHEAD_FILES), 0, self._window_bytes()
+        study.reads = study.reads + 1
+        study.last = at
+        count = min(2 * study.reads, AHEAD_FILES)
+        size = 0
+        window = self._window_bytes()
         for file in study.files[at + 1 : at + 1 + 16 * AHEAD_FILES]:
             if count <= 0 or size >= window:
                 return
             if stays and file.series != series:
                 continue
             first_bytes = min(file.size_bytes, SEGMENT_BYTES)
-            count, size = count - 1, size + first_bytes
+            count = count - 1
+            size = size + first_bytes
             if (file.name, 0) not in self._segments and not self._storage.blobs.has_local(
                 file.name
             ):

@@ -24,7 +24,8 @@ KEY_BYTES = 32
 SEGMENT_BYTES = 2 * MIB
 """Bytes of a file in one segment. Most CT and MR images need one request."""
 
-NONCE_BYTES, TAG_BYTES = 12, 16
+NONCE_BYTES = 12
+TAG_BYTES = 16
 
 OVERHEAD = 1 + NONCE_BYTES + TAG_BYTES
 
@@ -126,7 +127,8 @@ class BucketKey:
         """
         if len(sealed) <= OVERHEAD:
             return None
-        head, size = sealed[: 1 + NONCE_BYTES], file_size(object_bytes)
+        head = sealed[: 1 + NONCE_BYTES]
+        size = file_size(object_bytes)
         try:
             data = self._cipher(content).decrypt(
                 head[1:], memoryview(sealed)[len(head) :], _associated(head, number, size)

@@ -37,8 +37,10 @@ class Unexplained(BucketUnavailable):
 
 def refusal(response: Mapping[str, Any]) -> BucketUnavailable:
     """The fault for an error that the store has sent, as boto3 has parsed it."""
-    error, http = response.get("Error", {}), response.get("ResponseMetadata", {})
-    code, status = str(error.get("Code", ""))[:40], http.get("HTTPStatusCode", 0)
+    error = response.get("Error", {})
+    http = response.get("ResponseMetadata", {})
+    code = str(error.get("Code", ""))[:40]
+    status = http.get("HTTPStatusCode", 0)
     date = parsedate_tz(http.get("HTTPHeaders", {}).get("date", ""))
     skew_s = abs(mktime_tz(date) - time.time()) if date else 0
     fault = _refusal(code, status, str(error.get("Message", "")).lower(), skew_s)
@@ -119,7 +121,8 @@ def no_answer(error: Exception, endpoint: str) -> BucketUnavailable:
 
 def of_object(fault: Unexplained, kind: type[ObjectUnavailable]) -> ObjectUnavailable:
     """Blame a fault on a single object, after the store has worked for another one."""
-    is_denied = fault.code in DENIED  # which says nothing about its bytes
+    # An object to which access is denied may well be intact.
+    is_denied = fault.code in DENIED
     found = ObjectUnavailable(
         "The S3 store fails for one object ({cause}), although it works for others.",
         "Check the object's permissions and encryption settings in the store."

@@ -201,6 +201,7 @@ class S3HomeFiles(HomeLayout):
         Raises:
             LocalFault: the extra `s3` or the key is missing.
         """
-        key, login = key or self.key(), login or self.credentials()
+        key = key or self.key()
+        login = login or self.credentials()
         location = Location.parse(address.url)
         return Bucket(S3Client(location, key.fingerprint, address.region, login, self.trusted), key)

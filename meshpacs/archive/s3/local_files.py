@@ -24,7 +24,8 @@ def add_files(
     storage: Storage, used: Collection[BlobName], copies: Mapping[BlobName, Copy]
 ) -> None:
     """Note that the `used` files were read, and move the downloaded `copies` into place."""
-    blobs, now_s = storage.blobs, int(time.time())
+    blobs = storage.blobs
+    now_s = int(time.time())
 
     def add(tx: IndexTransaction) -> None:
         for name, copy in copies.items():

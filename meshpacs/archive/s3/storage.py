@@ -104,7 +104,8 @@ class S3Storage:
 
     def _switch(self, *, on: bool) -> None:
         blobs = self._storage.blobs
-        self.is_on, blobs.open = on, self._downloads.open if on else blobs.open_local
+        self.is_on = on
+        blobs.open = self._downloads.open if on else blobs.open_local
 
     def _bucket(self, *, anew: bool = False) -> Bucket:
         """The bucket in use. `anew` checks whether its address or the credentials have changed."""
@@ -120,7 +121,8 @@ class S3Storage:
                     access = login, self.files.trusted
                     if self._connected is None or self._connected[:2] != (address, access):
                         self._connected = address, access, self.files.bucket(address, login=login)
-                        self._comparison, self._has_aborted = None, False
+                        self._comparison = None
+                        self._has_aborted = False
                 except LocalFault as fault:
                     raise BucketUnavailable(fault.what, fault.mend) from fault
             return self._connected[2]
@@ -157,7 +159,8 @@ class S3Storage:
             deleted = self._transfers.delete(bucket, is_leaving=self._is_leaving)
             self.deletion_fault = self._transfers.failed_deletions.first()
         except MeshError as fault:  # a missing permission must not stop the uploads
-            deleted, self.deletion_fault = False, fault
+            deleted = False
+            self.deletion_fault = fault
         if wanted.url:
             return self._transfers.upload(bucket) or deleted
         moved = self._transfers.move_back(bucket) or deleted
@@ -175,7 +178,9 @@ class S3Storage:
         if is_writer and not writer:
             self.files.claim(bucket)
         if is_writer and self._is_writer is False:  # the other home may have written until now
-            self._comparison, self._has_aborted, self.files.needs_comparison = None, False, True
+            self._comparison = None
+            self._has_aborted = False
+            self.files.needs_comparison = True
         self._is_writer = is_writer
         return is_writer
 
@@ -215,7 +220,8 @@ class S3Storage:
 
     def _end(self, bucket: Bucket) -> bool:
         """Stop using the bucket, once it no longer has any image that the index lists."""
-        index, left = self._storage.index, []
+        index = self._storage.index
+        left = []
         # Such as uploads that a kill kept from the index.
         for content, _, _ in bucket.listing() if self._may_write(bucket) else ():
             with index.reader() as con:
@@ -242,7 +248,8 @@ class S3Storage:
         )
 
     def _compare_some(self) -> None:
-        steps, self._comparison = self._comparison or self._compare(), None
+        steps = self._comparison or self._compare()
+        self._comparison = None
         if next(steps, False) is None:
             self._comparison = steps
         else:
@@ -378,8 +385,9 @@ class S3Storage:
             total, uploaded = con.execute(
                 "SELECT count(*), (SELECT count(*) FROM uploaded) FROM contents"
             ).fetchone()
-            lost = [each.not_done() for each in losses(con)]
-        failed, done = self.failed(to_bucket=to_bucket), uploaded if to_bucket else total - uploaded
+            lost = [loss.not_done() for loss in losses(con)]
+        failed = self.failed(to_bucket=to_bucket)
+        done = uploaded if to_bucket else total - uploaded
         waiting = NotDone("", "Not moved yet.", max(total - done - len(failed), 0), is_fault=False)
         return Tally.of(total + len(lost), done, [*failed, *lost, waiting])
 

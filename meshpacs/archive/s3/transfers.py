@@ -32,7 +32,8 @@ T = TypeVar("T")
 REQUESTS = 4
 """Maximum concurrent requests. An upload has up to three parts of 8 MiB in memory."""
 
-BATCH, BATCH_BYTES = 64, 64 * MIB
+BATCH = 64
+BATCH_BYTES = 64 * MIB
 
 UNWANTED = "SELECT 1 FROM unwanted_objects WHERE root = ? AND transfer_syntax = ?"
 
@@ -86,10 +87,13 @@ class Transfers(Component):
         self.workers = S3Threads(REQUESTS)
         self._moved_back = 0
         """The row of the last content that `move_back` has handled."""
-        self.failed, self.failed_deletions = Failures(), Failures()
+        self.failed = Failures()
+        self.failed_deletions = Failures()
 
     def _batch(self, query: str, *values: object) -> list[StoredContent]:
-        batch, size, put_off = list[StoredContent](), 0, self.failed.put_off()
+        batch = list[StoredContent]()
+        size = 0
+        put_off = self.failed.put_off()
         with self._storage.index.reading() as con:
             for row in con.execute(f"{query} LIMIT {BATCH + len(put_off)}", values).fetchall():
                 has_room = size < BATCH_BYTES and len(batch) < BATCH
@@ -150,11 +154,12 @@ class Transfers(Component):
         A home that may not write to the bucket waits until it has taken the folder over. If it
         `is_leaving` the bucket, it forgets the objects instead.
         """
-        index, put_off = self._storage.index, self.failed_deletions.put_off()
+        index = self._storage.index
+        put_off = self.failed_deletions.put_off()
         with index.reading() as con:
             rows = con.execute("SELECT * FROM unwanted_objects LIMIT ?", (BATCH + len(put_off),))
             batch = [ObjectId(*row) for row in rows.fetchall() if row not in put_off][:BATCH]
-            used = {each for each in batch if is_uploaded(con, BlobName(*each, fetched=False))}
+            used = {blob for blob in batch if is_uploaded(con, BlobName(*blob, fetched=False))}
         may_write = bool(batch) and self._may_write(bucket)
         if not (may_write or (batch and is_leaving)):
             return False
@@ -195,7 +200,8 @@ class Transfers(Component):
 
         Their objects are then left to `delete`.
         """
-        blobs, query = self._storage.blobs, "SELECT root, transfer_syntax FROM uploaded"
+        blobs = self._storage.blobs
+        query = "SELECT root, transfer_syntax FROM uploaded"
         query += " WHERE content > ? ORDER BY content"
         batch = self._batch(query, self._moved_back) or self._batch(query, 0)
         if not self._moved_back:  # else it would fill the disk, and stop C-STORE

@@ -37,7 +37,9 @@ KINDS = dict.fromkeys((*NUMBER_VRS, "AS"), Kind.NUMBER) | {
 REPLACED = frozenset({"04000550", "04000561"})
 """Modified and Original Attributes Sequence. Their values may be another patient's."""
 
-AGE, BIRTH_DATE, STUDY_DATE = "00101010", "00100030", "00080020"
+AGE = "00101010"
+BIRTH_DATE = "00100030"
+STUDY_DATE = "00080020"
 
 MOST_NUMBERS = 8
 """If an attribute has more numbers or times than this, only its least and greatest are kept."""
@@ -64,11 +66,14 @@ def make_document(instances: Iterable[bytes], codec: str) -> Document:
             values = found.setdefault((tag, kind), {})
             values[value] = None
             if kind in (Kind.NUMBER, Kind.TIME) and len(values) > 100 * MOST_NUMBERS:
-                ordered = _sorted(kind, values)  # contours have millions
+                # Shorten the list early: contours have millions of numbers.
+                ordered = _sorted(kind, values)
                 found[tag, kind] = dict.fromkeys(ordered[:MOST_NUMBERS] + ordered[-1:])
-    document, free = [], MAX_DOCUMENT_CHARACTERS
+    document = []
+    free = MAX_DOCUMENT_CHARACTERS
     for tag, kind in sorted(found, key=lambda key: (key[1] is Kind.UID, key)):
-        kept, texts = [], [*found[tag, kind]]
+        kept = []
+        texts = [*found[tag, kind]]
         if kind in (Kind.NUMBER, Kind.TIME) and len(texts) > MOST_NUMBERS:
             texts = _sorted(kind, texts)[:: len(texts) - 1]
         for text in texts:
@@ -94,7 +99,8 @@ def _sorted(kind: Kind, values: Iterable[str]) -> list[str]:
 
 def _values(data_set: dict[str, Any], codec: str) -> Iterator[tuple[int, Kind, str]]:
     for name, attribute in data_set.items():
-        tag, vr = int(name, 16), attribute["vr"]
+        tag = int(name, 16)
+        vr = attribute["vr"]
         if name in REPLACED:
             continue
         if vr == "UN" and "InlineBinary" in attribute:

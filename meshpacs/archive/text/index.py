@@ -148,13 +148,17 @@ class TextIndex:
         with closing(sqlite3.connect(":memory:")) as con:
             con.executescript(SCHEMA)
             con.execute("INSERT INTO studies VALUES (0, ?, 0, 0, x'')", (study_uid,))
-            for number, each in enumerate(series):
-                document = stored.get((each.uid, len(each.sop_uids))) if each.is_whole else None
+            for number, one_series in enumerate(series):
+                document = (
+                    stored.get((one_series.uid, len(one_series.sop_uids)))
+                    if one_series.is_whole
+                    else None
+                )
                 if document is None:
-                    read = self._metadata.of_series(study_uid, each.uid, keep=False)
-                    texts = (text for uid, text in read.instances() if uid in each.sop_uids)
+                    read = self._metadata.of_series(study_uid, one_series.uid, keep=False)
+                    texts = (text for uid, text in read.instances() if uid in one_series.sop_uids)
                     document = make_document(texts, self._storage.codec)
-                add_document(con, number, each.uid, len(each.sop_uids), document)
+                add_document(con, number, one_series.uid, len(one_series.sop_uids), document)
             matches = Matches(con, query, (), nullcontext)
             return matches.match(0) if matches.studies else None
 
@@ -200,8 +204,9 @@ class TextIndex:
     def pending(self, withheld: Collection[str] = ()) -> int:
         """The number of studies that are not indexed yet, without the `withheld` ones."""
         with self._open(), self._lock, self._storage.index.reading() as con:
-            select, studies = "SELECT study_uid FROM studies WHERE study = ?", self._pending
-            uids = (row[0] for each in studies for row in con.execute(select, (each,)))
+            select = "SELECT study_uid FROM studies WHERE study = ?"
+            studies = self._pending
+            uids = (row[0] for study in studies for row in con.execute(select, (study,)))
             return len(studies) - (sum(uid in withheld for uid in uids) if withheld else 0)
 
     def prepare_search(self, withheld: Collection[str] = ()) -> int:
@@ -210,7 +215,7 @@ class TextIndex:
             with self._lock:
                 studies = [*self._pending]
             count = "SELECT instance_count FROM studies WHERE study = ?"
-            rows = filter(None, (self._storage.index.fetch_one(count, each) for each in studies))
+            rows = filter(None, (self._storage.index.fetch_one(count, study) for study in studies))
             if sum(row[0] for row in rows) <= AT_ONCE_INSTANCES:
                 with suppress(MeshError):  # a full disk leaves the rest searchable
                     self.step(wait_s=STEP_S)
@@ -276,7 +281,8 @@ class TextIndex:
     def remove(self) -> None:
         """Delete the file. If the index is on, all studies are then pending."""
         with self._lock, vacuum.writing(self.path), disk_faults(self.path):
-            self._position, self._pending = None, {}
+            self._position = None
+            self._pending = {}
             for ending in ("", "-wal", "-shm"):
                 remove_file(self.path.with_name(FILE + ending), missing_ok=True)
 
@@ -297,7 +303,8 @@ class TextIndex:
 
     def _compare(self) -> None:
         """Find the studies in which the file differs from the archive."""
-        index, pending = self._storage.index, {}
+        index = self._storage.index
+        pending = {}
         _, position = index.transactions
         self._create()
         with closing(self._connect()) as con, index.reading() as archive:
@@ -313,7 +320,8 @@ class TextIndex:
                         index.outdated.setdefault(study, 0)
                     if "archive" in states:
                         pending[study] = states["archive"][2]
-        self._position, self._pending = position, pending
+        self._position = position
+        self._pending = pending
 
     def _checked(self, rows: sqlite3.Cursor) -> Iterator[tuple[int, str, int, int, str]]:
         """Yield the rows, translating their errors.
@@ -347,7 +355,8 @@ class TextIndex:
 
     def catch_up_within(self, seconds: float) -> bool:
         """Index the studies stored before this call; False if that takes more than `seconds`."""
-        end_s, (_, until) = time.monotonic() + seconds, self._storage.index.transactions
+        end_s = time.monotonic() + seconds
+        _, until = self._storage.index.transactions
         while self.step(until):
             if time.monotonic() > end_s:
                 return False
@@ -373,7 +382,7 @@ class TextIndex:
     def _remove_outdated(self) -> bool:
         index = self._storage.index
         _, ended = index.transactions
-        studies = [each for each in index.outdated.copy().items() if each[1] <= ended]
+        studies = [item for item in index.outdated.copy().items() if item[1] <= ended]
         if not (studies := studies[:STEP_STUDIES]):
             return False
         with self._open() as (con, _):
@@ -393,13 +402,16 @@ class TextIndex:
         return True
 
     def _index_pending(self, until: float, *, slowly: bool) -> bool:
-        end_s, done = time.monotonic() + STEP_S, []
+        end_s = time.monotonic() + STEP_S
+        done = []
         with self._open() as (con, outdated):
             with self._lock:
                 pending = self._pending  # `remove` replaces it
                 # The newest first: after an update they are searched long before all are indexed.
                 due = (
-                    e for e in reversed(pending.items()) if e[1] <= until and e[0] not in outdated
+                    item
+                    for item in reversed(pending.items())
+                    if item[1] <= until and item[0] not in outdated
                 )
                 studies = [*islice(due, STEP_STUDIES)]
             if studies:

@@ -159,10 +159,11 @@ class Matches(Component):
         """Find a place that shows why one of the matching studies matches."""
         query = "SELECT study_uid FROM studies WHERE study = ?"
         (study_uid,) = self._con.execute(query, (study,)).fetchone()
-        series, query = self._series(study), "SELECT packed FROM documents WHERE document = ?"
+        series = self._series(study)
+        query = "SELECT packed FROM documents WHERE document = ?"
         for term in self._shown:
             found = self._sorted(term)
-            first, end = (bisect_left(found, each << SERIES_BITS) for each in (study, study + 1))
+            first, end = (bisect_left(found, bound << SERIES_BITS) for bound in (study, study + 1))
             for document in dict.fromkeys(found[first:end]):
                 (packed,) = self._con.execute(query, (document,)).fetchone()
                 for snippet in snippets_of(unpack_document(packed), term):

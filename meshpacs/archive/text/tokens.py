@@ -51,7 +51,9 @@ def _tokens(tag: int, kind: Kind, value: str) -> str:
     words = split_words(value)
     tokens = [*words, "_", *(f"_{tag:08x}_{word}" for word in words), "_"]
     if kind is Kind.NAME:
-        tokens += [NAME + word for each in sorted(spellings(value)) for word in split_words(each)]
+        tokens += [
+            NAME + word for spelling in sorted(spellings(value)) for word in split_words(spelling)
+        ]
     return " ".join(tokens)
 
 
@@ -78,7 +80,8 @@ def phrases_of(term: Term) -> str:
     """The FTS5 query for the words of a term; empty for a range."""
     if not term.words:
         return ""
-    tag, end = "" if term.tag is None else f"{term.tag:08x}_", "*" * term.is_prefix
+    tag = "" if term.tag is None else f"{term.tag:08x}_"
+    end = "*" if term.is_prefix else ""
     phrases = [" ".join(f"_{tag}{word}" if tag else word for word in term.words)]
     if _UID.fullmatch(term.typed):
         phrases.append(f"={tag}{term.typed}")
@@ -109,7 +112,7 @@ def snippets_of(document: Document, term: Term) -> Iterator[Snippet]:
     for tag, kind, values in document:
         if term.tag is None or term.tag == tag:
             for value in values:
-                if ranges and any(_is_within(kind, value, *each) for each in ranges):
+                if ranges and any(_is_within(kind, value, *bounds) for bounds in ranges):
                     yield _snippet(tag, value, 0, len(value))
                 elif span := _span(term, kind, value):
                     yield _snippet(tag, value, *span)
@@ -128,7 +131,8 @@ def _span(term: Term, kind: Kind, value: str) -> tuple[int, int] | None:
         return (0, len(value)) if is_same and _UID.fullmatch(term.typed) else None
     if value.isascii() and term.words[0] not in value.lower():
         return None
-    spans, wanted = [*word_spans(value)], term.words
+    spans = [*word_spans(value)]
+    wanted = term.words
     for first in range(len(spans) - len(wanted) + 1):
         if not spans[first][2].startswith(wanted[0]):
             continue
@@ -140,7 +144,8 @@ def _span(term: Term, kind: Kind, value: str) -> tuple[int, int] | None:
 
 def _snippet(tag: int, value: str, start: int, end: int) -> Snippet:
     end = min(end, start + 4 * AROUND)
-    before, after = value[max(0, start - AROUND) : start], value[end : end + AROUND]
+    before = value[max(0, start - AROUND) : start]
+    after = value[end : end + AROUND]
     if start > AROUND:
         before = "…" + before.split(" ", 1)[-1]
     if end + AROUND < len(value):

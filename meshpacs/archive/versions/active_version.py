@@ -88,7 +88,8 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
         study_uid = conflict.study_uid
         study = found.setdefault(study_uid, StudyVersions(study_uid))
         if not study.arrived_us:
-            study.came_from, study.arrived_us = conflict.came_from, conflict.arrived_us
+            study.came_from = conflict.came_from
+            study.arrived_us = conflict.arrived_us
         if (conflict.sop_uid, conflict.aside.content.root) in settled:
             study.kept += 1
         else:
@@ -103,7 +104,9 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
         study = found.setdefault(study_uid, StudyVersions(study_uid))
         study.corrected = True
         if not study.undecided:
-            study.came_from, study.arrived_us, study.same_image = came_from, at_us, True
+            study.came_from = came_from
+            study.arrived_us = at_us
+            study.same_image = True
             study.differences = tuple(
                 Difference(tag, new, old)
                 for tag, old, new in unpack_correction(packed)[0].changes
@@ -116,12 +119,13 @@ def _compare(storage: Storage, study: StudyVersions, conflict: Conflict) -> None
     """Compare the versions of one image, and record how they differ."""
     differing = differing_elements(storage, conflict)
     used, other = (
-        read_version(storage, conflict, each) for each in (conflict.visible, conflict.aside)
+        read_version(storage, conflict, version) for version in (conflict.visible, conflict.aside)
     )
     if differing is None or used is None or other is None:
         return
     with storage.index.reading() as con:
-        used, other = corrected_header(con, used), corrected_header(con, other)
+        used = corrected_header(con, used)
+        other = corrected_header(con, other)
     study.same_image = is_same_image(differing)
     study.differences = tuple(
         Difference(tag, used.record.get(tag, ()), other.record.get(tag, ()))
@@ -153,7 +157,7 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
             chosen[conflict.sop_uid] = conflict
     replaced: Collection[Conflict] = chosen.values()
     if newer and _is_whole(storage, study_uid, chosen) and correct_study(storage, replaced):
-        older = [each for each in conflicts if each != chosen.get(each.sop_uid)]
+        older = [conflict for conflict in conflicts if conflict != chosen.get(conflict.sop_uid)]
         storage.index.write(partial(mark_all_settled, older))
         return len(chosen)
 
@@ -192,23 +196,25 @@ def follow_manifests(
     """
     with storage.index.reading() as con:
         conflicts = [
-            each
-            for each in read_conflicts(con, f"study_uid = ? AND NOT i.own AND {REAL}", study_uid)
-            if (each.sop_uid, each.aside.content) in listed
+            conflict
+            for conflict in read_conflicts(
+                con, f"study_uid = ? AND NOT i.own AND {REAL}", study_uid
+            )
+            if (conflict.sop_uid, conflict.aside.content) in listed
         ]
 
     def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> None:
-        for each in conflicts:
-            _exchange(storage, tx, each, headers)
-            if (each.sop_uid, each.visible.content) in others:  # some clinic still uses it
+        for conflict in conflicts:
+            _exchange(storage, tx, conflict, headers)
+            if (conflict.sop_uid, conflict.visible.content) in others:  # some clinic still uses it
                 tx.con.execute(
                     "DELETE FROM settled WHERE sop_uid = ? AND root = ?",
-                    (each.sop_uid, each.visible.content.root),
+                    (conflict.sop_uid, conflict.visible.content.root),
                 )
 
     if conflicts:
         reindex_study(storage, study_uid, change)
-    former = ((each.sop_uid, each.visible.content) for each in conflicts)
+    former = ((conflict.sop_uid, conflict.visible.content) for conflict in conflicts)
     return len(conflicts) - len(settle(storage, filter(others.__contains__, former)))
 
 
@@ -216,7 +222,9 @@ def _exchange(
     storage: Storage, tx: IndexTransaction, conflict: Conflict, headers: Mapping[int, Header]
 ) -> None:
     """Activate the inactive version, and keep the other one."""
-    con, aside, visible = tx.con, conflict.aside, conflict.visible
+    con = tx.con
+    aside = conflict.aside
+    visible = conflict.visible
     row = con.execute(
         "SELECT i.own, c.own FROM instances i JOIN conflicts c USING (sop_uid)"
         " WHERE sop_uid = ? AND i.content = ? AND c.content = ?",
@@ -259,14 +267,16 @@ def remove_versions(storage: Storage, study_uid: str) -> int:
     def remove(tx: IndexTransaction) -> int:
         conflicts = read_conflicts(tx.con, f"study_uid = ? AND {REAL}", study_uid)
         settled = set(tx.con.execute("SELECT sop_uid, root FROM settled"))
-        if not settled.issuperset((each.sop_uid, each.aside.content.root) for each in conflicts):
+        if not settled.issuperset(
+            (conflict.sop_uid, conflict.aside.content.root) for conflict in conflicts
+        ):
             raise LocalFault(
                 "The study {uid} has duplicate instances for which no version was chosen.",
                 "Choose first, with `--use newer` or `--use first`.",
             ).format(uid=study_uid)
-        numbers = [(each.number,) for each in conflicts]
+        numbers = [(conflict.number,) for conflict in conflicts]
         tx.con.executemany("DELETE FROM conflicts WHERE conflict = ?", numbers)
-        remove_unused_contents(tx, storage.blobs, [each.aside.number for each in conflicts])
+        remove_unused_contents(tx, storage.blobs, [conflict.aside.number for conflict in conflicts])
         return len(conflicts)
 
     return storage.index.write(remove)

@@ -35,7 +35,9 @@ def added_instances(
     That is true of all reports, attachments and measurements that meshpacs makes, and of any
     instance that arrived after one of the rules in `history`, with the patient that it gives.
     """
-    added = {key for key, each in headers.items() if each.record.get(MANUFACTURER) == ("meshpacs",)}
+    added = {
+        key for key, header in headers.items() if header.record.get(MANUFACTURER) == ("meshpacs",)
+    }
     row = con.execute("SELECT at_us FROM corrections WHERE study_uid = ?", (study_uid,)).fetchone()
     if row is None:
         return added
@@ -62,7 +64,7 @@ def _arrived_after(
         (study_uid,),
     ).fetchall()
     times = {content: arrived_us for content, arrived_us, *_ in rows}
-    if all(each > corrected_us for each in times.values()):
+    if all(time_us > corrected_us for time_us in times.values()):
         times = {}
         for content, _, root, syntax, fetched in rows:
             path = storage.blobs.path(BlobName(Digest(root), syntax, fetched=bool(fetched)))

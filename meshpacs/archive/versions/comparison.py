@@ -42,8 +42,11 @@ T = TypeVar("T")
 
 DEVICE_TAGS = tuple(map(tag_of, ("ManufacturerModelName", "DeviceSerialNumber", "StationName")))
 
-RECENT_STUDIES, RECENT_EXAMINATIONS = 20_000, 100
-"""The most rows and files that `examining_senders` reads, while a C-STORE waits."""
+RECENT_STUDIES = 20_000
+"""The most rows that `examining_senders` reads, while a C-STORE waits."""
+
+RECENT_EXAMINATIONS = 100
+"""The most files that `examining_senders` reads."""
 
 _ONE_AT_A_TIME = Lock()
 """A data set that is compared is in memory as a whole."""
@@ -130,14 +133,16 @@ def _stored(
 def differing_elements(storage: Storage, conflict: Conflict) -> frozenset[int] | None:
     """The elements in which the two data sets differ; None if that cannot be said."""
     versions = conflict.aside, conflict.visible
-    differing = _differing(*(_with_data(storage, each, value_digests) for each in versions))
-    compressed = any(each.content.transfer_syntax not in UNCOMPRESSED_SYNTAXES for each in versions)
+    differing = _differing(*(_with_data(storage, version, value_digests) for version in versions))
+    compressed = any(
+        version.content.transfer_syntax not in UNCOMPRESSED_SYNTAXES for version in versions
+    )
     if compressed and differing is not None and PIXEL_DATA in differing:
-        decoded = _differing(*(_decoded_digests(storage, each) for each in versions))
+        decoded = _differing(*(_decoded_digests(storage, version) for version in versions))
         differing = differing if decoded is None else decoded
     if differing and not differing.isdisjoint({CHARACTER_SET, *CHANGED_TAGS}):
         normalise = partial(_normalised_digests, codec=storage.codec)
-        normalised = _differing(*(_with_data(storage, each, normalise) for each in versions))
+        normalised = _differing(*(_with_data(storage, version, normalise) for version in versions))
         if normalised is not None and PIXEL_DATA not in differing:
             remaining = normalised - {PIXEL_DATA}
             if remaining <= {ISSUER_OF_PATIENT_ID}:
@@ -146,7 +151,7 @@ def differing_elements(storage: Storage, conflict: Conflict) -> frozenset[int] |
         return differing
     # The same bytes may be another text, such as a name whose character set was declared wrongly.
     work = partial(corrections.texts_beyond_ascii, default=storage.codec)
-    texts = [_with_data(storage, each, work) for each in versions]
+    texts = [_with_data(storage, version, work) for version in versions]
     changed = _differing(*texts)
     if changed is None:
         return None

@@ -113,7 +113,7 @@ def settle_old(storage: Storage) -> bool:
     if storage.corrections is CorrectionPolicy.NEWER:
         with storage.index.reading() as con:
             undecided = read_conflicts(con, f"c.own AND {UNDECIDED}")
-        storage.resent.update(dict.fromkeys(each.study_uid for each in undecided))
+        storage.resent.update(dict.fromkeys(conflict.study_uid for conflict in undecided))
     return False
 
 
@@ -172,11 +172,17 @@ def correct_resent_studies(storage: Storage) -> bool:
 def _correct_if_complete(storage: Storage, study_uid: str) -> None:
     with storage.index.reading() as con:
         undecided = read_conflicts(con, f"study_uid = ? AND {UNDECIDED}", study_uid)
-        sources = {each.came_from for each in undecided} | {
-            source_of(storage, each.visible.name, each.visible.offset) for each in undecided
+        sources = {conflict.came_from for conflict in undecided} | {
+            source_of(storage, conflict.visible.name, conflict.visible.offset)
+            for conflict in undecided
         }
-        added = marks(con, study_uid, storage.node).added  # they give no right to correct
-        resent = entries_of(con, study_uid, (e.sop_uid for e in undecided)) if added else ()
+        # Having added instances gives a sender no right to correct the study.
+        added = marks(con, study_uid, storage.node).added
+        resent = (
+            entries_of(con, study_uid, (conflict.sop_uid for conflict in undecided))
+            if added
+            else ()
+        )
         complete = (
             len(sources) == 1
             and "" not in sources
@@ -219,8 +225,11 @@ def correct_study(storage: Storage, conflicts: Collection[Conflict]) -> bool:
         found.append((conflict, new))
     if not found or len(rules) > MOST_RULES:
         return False
-    study_uid, came_from = found[0][0].study_uid, found[0][0].came_from
-    sources = {source_of(storage, each.visible.name, each.visible.offset) for each in conflicts}
+    study_uid = found[0][0].study_uid
+    came_from = found[0][0].came_from
+    sources = {
+        source_of(storage, conflict.visible.name, conflict.visible.offset) for conflict in conflicts
+    }
     newest = in_order(
         (rule for rule in rules.values() if rule.tags),
         at_us=wall_us(),
@@ -309,7 +318,9 @@ def remove_redundant(storage: Storage, tx: IndexTransaction, study_uid: str) -> 
 
 def _forget(storage: Storage, conflict: Conflict, tx: IndexTransaction, *, equal: bool) -> None:
     """Remove an inactive content that has the same values as the visible one."""
-    con, aside, visible = tx.con, conflict.aside, conflict.visible
+    con = tx.con
+    aside = conflict.aside
+    visible = conflict.visible
     if equal:
         con.execute(
             "INSERT OR IGNORE INTO equal_values VALUES (?, ?)",

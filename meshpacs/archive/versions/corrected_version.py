@@ -98,7 +98,9 @@ def correct_patient(storage: Storage, wanted: PatientCorrection) -> CorrectedIma
 def unused_rules(storage: Storage, study_uid: str, rules: Collection[Rule]) -> set[Rule]:
     """The given rules that fit none of a study's instances in this archive."""
     headers = read_headers(storage, study_uid).values() if rules else ()
-    return {rule for rule in rules if not any(find_rule((rule,), each.record) for each in headers)}
+    return {
+        rule for rule in rules if not any(find_rule((rule,), header.record) for header in headers)
+    }
 
 
 def _changes(
@@ -125,16 +127,18 @@ def _changes(
         added = added_instances(storage, con, wanted.study_uid, headers, history)
         after = _with_added(headers, added, before=before, left=left)
         taken_along = sum(
-            _shown(each, after) not in (_shown(each, left), _shown(each, before)) for each in files
+            _shown(file, after) not in (_shown(file, left), _shown(file, before)) for file in files
         )
     else:
         after = _with_values(before, wanted.values, selected, others, wanted.scope, source)
         if all(_is_void(find_rule(after, record)) for record in files):
             after = ()
         if any(find_rule(before, record) for record in selected):
-            taken_along = sum(_shown(e, before) == e != _shown(e, after) for e in selected)
-    found = [_differences(_shown(each, before), _shown(each, after)) for each in files]
-    differences = dict.fromkeys(difference for each in found for difference in each)
+            taken_along = sum(
+                _shown(record, before) == record != _shown(record, after) for record in selected
+            )
+    found = [_differences(_shown(file, before), _shown(file, after)) for file in files]
+    differences = dict.fromkeys(difference for of_file in found for difference in of_file)
     return after, CorrectedImages(sum(map(bool, found)), tuple(differences), taken_along)
 
 
@@ -156,9 +160,14 @@ def _with_added(
     changes = dict.fromkeys((patient(key, before), patient(key, left)) for key in originals)
     followers: dict[tuple[Value, ...], set[int]] = {}
     for key in sorted(added):
-        was, now = dict(patient(key, before)), dict(patient(key, left))
+        was = dict(patient(key, before))
+        now = dict(patient(key, left))
         theirs = [dict(new) for old, new in changes if are_listed_together(dict(old), was)]
-        if theirs and now not in theirs and all(are_listed_together(theirs[0], e) for e in theirs):
+        if (
+            theirs
+            and now not in theirs
+            and all(are_listed_together(theirs[0], patient) for patient in theirs)
+        ):
             followers.setdefault(tuple(theirs[0][tag] for tag in tags), set()).add(key)
     after = left
     for values, keys in followers.items():
@@ -196,18 +205,20 @@ def _with_values(
     The newest rule wins, even in earlier releases. So a rule is narrowed to a series or an instance
     if it would override a rule that has to stay.
     """
-    changed, staying = [], list(others)
+    changed = []
+    staying = list(others)
     for record in selected:
-        known, shown = find_rule(before, record), _shown(record, before)
+        known = find_rule(before, record)
+        shown = _shown(record, before)
         if _differences(shown, {**record, **_rule(record, known, values, scope).values}):
             changed.append((record, known))
         elif known is not None and known.scope:
             staying.append(record)
-    fits = cache(lambda rule: not any(find_rule((rule,), each) for each in staying))
+    fits = cache(lambda rule: not any(find_rule((rule,), other) for other in staying))
     rules: dict[bytes, Rule] = {}
     for record, known in changed:
-        narrower = (_rule(record, known, values, each) for each in range(scope, len(SCOPES)))
-        rule = next(each for each in narrower if each.scope == len(SCOPES) - 1 or fits(each))
+        narrower = (_rule(record, known, values, level) for level in range(scope, len(SCOPES)))
+        rule = next(rule for rule in narrower if rule.scope == len(SCOPES) - 1 or fits(rule))
         rules[rule.old] = rule
     if len(rules) > MOST_RULES:
         raise LocalFault(

@@ -124,7 +124,8 @@ def read_header(
     """The header in a file; None if the disk has lost it."""
     try:
         with storage.blobs.open(name) as file:
-            read, syntax = file_reader(file, offset, size), name.transfer_syntax
+            read = file_reader(file, offset, size)
+            syntax = name.transfer_syntax
             return scan(read, size, syntax, storage.codec, sop_class=sop_class, sop_uid=sop_uid)
     except (OSError, Refused):
         return None
@@ -225,7 +226,8 @@ def fill_new_attributes(storage: Storage) -> bool:
 
 
 def _fill_study(tx: IndexTransaction, study: int, header: Header) -> None:
-    con, new = tx.con, {*SINCE_0_3, TIMEZONE_OFFSET}
+    con = tx.con
+    new = {*SINCE_0_3, TIMEZONE_OFFSET}
     found = {tag: value for tag, value in header.record.items() if tag in new and value}
     # The study may have been removed meanwhile, and another one may have its row.
     row = con.execute(

@@ -30,8 +30,11 @@ from meshpacs.common.ids import Digest
 from meshpacs.common.logger import log
 from meshpacs.query.mixed_studies import Decisions, is_mixed, no_decisions, patient_of
 
-ROWS_AT_ONCE, FILES_AT_ONCE = 5_000, 100
-"""The most instances that one step considers, and the most files that it reads."""
+ROWS_AT_ONCE = 5_000
+"""The most instances that one step considers."""
+
+FILES_AT_ONCE = 100
+"""The most files that one step reads."""
 
 _UNCOMPARED = (
     "SELECT instance, study_uid, studies.record, root, transfer_syntax, fetched, offset,"
@@ -58,7 +61,8 @@ class SplitStudies:
     """The studies of one archive that have, or need, several rows. Call it in worker threads."""
 
     def __init__(self, storage: Storage) -> None:
-        self._storage, self._index = storage, storage.index
+        self._storage = storage
+        self._index = storage.index
         self._lock = threading.Lock()
         self._split: set[str] = set()
         """The studies that may have two patients."""
@@ -128,7 +132,8 @@ class SplitStudies:
         """
         index = self._index
         facts = dict(index.fetch_all("SELECT name, value FROM facts WHERE name LIKE 'uncompared%'"))
-        last, after = facts.get("uncompared", 0), facts.get("uncompared_after", 0)
+        last = facts.get("uncompared", 0)
+        after = facts.get("uncompared_after", 0)
         if last <= after:
             return False
         left = max(after, last - ROWS_AT_ONCE)
@@ -141,7 +146,8 @@ class SplitStudies:
         if unread and goes_on:
             unread = [min(unread), max(unread)]
         elif unread:
-            left, after = max(unread), min(unread) - 1
+            left = max(unread)
+            after = min(unread) - 1
             unread = []
 
         def finish(tx: IndexTransaction) -> None:
@@ -160,7 +166,9 @@ class SplitStudies:
 
         Returns the headers by the roots of their contents, and the instances that are unread.
         """
-        reindexed, headers, unread = set(), {}, []
+        reindexed = set()
+        headers = {}
+        unread = []
         for instance, uid, study, root, syntax, fetched, *rest in rows:
             name = BlobName(Digest(root), syntax, fetched=bool(fetched))
             try:
@@ -206,7 +214,8 @@ def _record_study_values(tx: IndexTransaction, headers: dict[Digest, Header]) ->
     The first file that is read of a series stands for its unread ones, unless these may be
     another owner's.
     """
-    con, changed = tx.con, set()
+    con = tx.con
+    changed = set()
     for root, header in headers.items():
         row = con.execute(
             "SELECT series.series, series.record, study IN joint_studies,"  # noqa: S608

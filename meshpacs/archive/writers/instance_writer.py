@@ -154,7 +154,8 @@ class InstanceWriter:
         while the disk writes. After `hash_held` it may change if more data follows.
         """
         assert self._head is None, "only an announced data set begins with the first byte"
-        written, self._in_memory = len(self._in_memory), data
+        written = len(self._in_memory)
+        self._in_memory = data
         self._write(data[written:])
 
     def hash_held(self) -> None:
@@ -241,8 +242,11 @@ class InstanceWriter:
             MeshError: the disk is full or failing.
         """
         assert self.written is not None, "it is finished"
-        header, storage = self.written.header, self._storage
-        read, size, syntax = self.reader(), self._digests.size, self._transfer_syntax
+        header = self.written.header
+        storage = self._storage
+        read = self.reader()
+        size = self._digests.size
+        syntax = self._transfer_syntax
         announced = self._announced or AnnouncedInstance(header.sop_class, header.sop_uid, syntax)
         announced = replace(announced, calling_ae=source or announced.calling_ae)
         with InstanceWriter(
@@ -290,7 +294,8 @@ class InstanceWriter:
             Refused: it cannot be stored; nothing of it remains.
             MeshError: the disk is full or failing; nothing of it remains.
         """
-        storage, sop_uid = self._storage, self._media.sop_uid
+        storage = self._storage
+        sop_uid = self._media.sop_uid
         try:
             known = storage.index.fetch_one("SELECT 1 FROM instances WHERE sop_uid = ?", sop_uid)
             if not known:  # a known one is probably unchanged, and then nothing is to be written
@@ -358,7 +363,9 @@ class InstanceWriter:
             remove_file(path, missing_ok=True)
             raise
         self.discard()
-        self._path, self._file, self._offset = path, file, self._offset + len(preface)
+        self._path = path
+        self._file = file
+        self._offset = self._offset + len(preface)
 
     def make_durable(self) -> None:
         """Wait until the disk has the file of an instance that is finished.
@@ -366,7 +373,8 @@ class InstanceWriter:
         Raises:
             MeshError: the disk is full or failing; nothing of the instance remains.
         """
-        blobs, written = self._storage.blobs, self.written
+        blobs = self._storage.blobs
+        written = self.written
         assert written is not None, "it is finished"
         try:
             if self._announced and self._own:  # see `announced_preface`

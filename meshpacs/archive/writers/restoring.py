@@ -98,7 +98,7 @@ def restore_instances(
     """
     writers: dict[SavedInstance, InstanceWriter] = {}
     with ExitStack() as stack:
-        for saved in sorted(instances, key=lambda each: each.number):
+        for saved in sorted(instances, key=lambda instance: instance.number):
             writer = stack.enter_context(InstanceWriter(storage, own=saved.own))
             if _copy(source, saved.name, writer):
                 writers[saved] = writer
@@ -106,7 +106,7 @@ def restore_instances(
             storage.index.write(lambda tx: _add(storage, tx, writers))
         for writer in writers.values():
             writer.stored = True
-    storage.unreadable.remove((e.name.root, e.name.transfer_syntax) for e in writers)
+    storage.unreadable.remove((writer.name.root, writer.name.transfer_syntax) for writer in writers)
     return writers.keys()
 
 

@@ -253,7 +253,9 @@ class PartialInstance:
             raise Refused(Reason.TOO_LARGE, "An instance is larger than {limit} bytes.").format(
                 limit=MAX_INSTANCE_BYTES
             )
-        self._stage, self._entry, self._came_from = stage, entry, came_from
+        self._stage = stage
+        self._entry = entry
+        self._came_from = came_from
         self._blobs = stage.storage.blobs
         self._count = leaf_count(entry.size_bytes)
         self._announced = instance_writer.AnnouncedInstance(
@@ -270,7 +272,8 @@ class PartialInstance:
         """The numbers of the chunks that are not written yet."""
         self._lock = Lock()
         self._path = stage.folder
-        if self._count > 1:  # else `arriving/` gets the file
+        # The file of a single chunk is written to `arriving/` instead.
+        if self._count > 1:
             name = BlobName(entry.root, entry.transfer_syntax, fetched=True)
             self._path /= f"{name.file}.part"
         self._file: BinaryIO | None = None
@@ -338,7 +341,9 @@ class PartialInstance:
             Refused: the header does not fit the entry; nothing of the instance remains.
         """
         assert self._file is not None, "chunks were written"
-        storage, content, offset = self._stage.storage, self._entry.content, len(self._preface)
+        storage = self._stage.storage
+        content = self._entry.content
+        offset = len(self._preface)
         try:
             if self._count == 1:
                 header = instance_writer.scan_data(
@@ -360,7 +365,8 @@ class PartialInstance:
         )
 
     def _check(self, header: Header) -> None:
-        entry, study_uid = self._entry, self._stage.study_uid
+        entry = self._entry
+        study_uid = self._stage.study_uid
         uids = (header.sop_uid, header.sop_class, header.series_uid)
         if uids != (entry.sop_uid, entry.sop_class, entry.series_uid) or (
             study_uid and header.study_uid != study_uid
