@@ -26,7 +26,8 @@ def clinics_table(view: Json) -> Table:
         "Clinic", "Health", "Problems", "Version", *figures, right=figures, max_width=COLUMNS
     )
     for clinic in view["clinics"]:
-        level, problems = clinic["level"], ", ".join(kind["label"] for kind in clinic["kinds"])
+        level = clinic["level"]
+        problems = ", ".join(kind["label"] for kind in clinic["kinds"])
         is_off = clinic["state"] == "off"
         health = text(level, LEVEL_COLOURS[level]) if level else text("unknown", "yellow")
         if level is None and clinic["last_level"]:
@@ -41,7 +42,9 @@ def clinics_table(view: Json) -> Table:
 
 
 def _figures(clinic: Json) -> list[str]:
-    free, full_us, only = clinic["disk_free_bytes"], clinic["disk_full_us"], clinic["only_there"]
+    free = clinic["disk_free_bytes"]
+    full_us = clinic["disk_full_us"]
+    only = clinic["only_there"]
     return [
         "unknown" if free is None else size(free),
         time.strftime("%Y-%m-%d", time.localtime(full_us / 1e6)) if full_us else "–",

@@ -51,7 +51,8 @@ SIMILAR = 0.7
 
 def unknown_command(ctx: click.Context, group: click.Group, typed: str) -> click.UsageError:
     """The error for a name that `group` does not have, with up to three suggestions."""
-    names, word = group.list_commands(ctx), typed.casefold()
+    names = group.list_commands(ctx)
+    word = typed.casefold()
     guess = " ".join([*ctx.command_path.split()[1:], word])
     for guesses, advice in ADVICE.items():
         if guess in guesses:
@@ -66,6 +67,6 @@ def unknown_command(ctx: click.Context, group: click.Group, typed: str) -> click
         or [name for name in names if name.startswith(word)]
         or get_close_matches(word, names, cutoff=SIMILAR)
     )
-    commands = " or ".join(f"`{ctx.command_path} {each}`" for each in meant[:3])
+    commands = " or ".join(f"`{ctx.command_path} {command}`" for command in meant[:3])
     hint = f" Did you mean {commands}?" if meant else ""
     return click.UsageError(f"No such command {typed!r}.{hint}", ctx)

@@ -48,7 +48,8 @@ def export(name: str, folder: Path, home: Home) -> Output:
     from meshpacs.features.research.datasets.views import SeriesView
     from meshpacs.node.core.view_json import to_json
 
-    client, series = Client(home), list[SeriesView]()
+    client = Client(home)
+    series = list[SeriesView]()
     with progress_text("Asking the clinics") as tell:
         for number, event in enumerate(client.lines("/v1/collections/export", {"name": name}), 1):
             if event["event"] == "study":
@@ -107,9 +108,9 @@ def _verification_lines(found: Json) -> Lines:
     yield f"{found['name']} ({found['id'][:8]}), pseudonymised: {counts}"
     yield f"Digest of the data set: {found['digest']}"
     yield f"The definition is signed by node {found['creator']}"
-    for each in found["signers"]:
-        release = f"Release {each['release']} of {each['clinic']}"
-        yield f"{release} is signed by node {each['node']}"
+    for signer in found["signers"]:
+        release = f"Release {signer['release']} of {signer['clinic']}"
+        yield f"{release} is signed by node {signer['node']}"
     yield from _headed_lists(FINDINGS | {"silent": EXPORT_NOTES["silent"]}, found)
     if found["has_ended"]:
         yield f"The collection ended on {found['until']}. Delete this folder."

@@ -35,28 +35,31 @@ AT_ONCE = 1_000
 class ImportedDecisions:
     def __init__(self, home: Home, paths: Sequence[Path], issuer: str) -> None:
         """Read all tables. Raises `LocalFault` for a bad one, before anything is imported."""
-        self._home, self._issuer = home, issuer
-        likely = {each for each in paths if _may_be_own_table(each)}
+        self._home = home
+        self._issuer = issuer
+        likely = {path for path in paths if _may_be_own_table(path)}
         is_alone = likely == {*paths}
         named = [
-            each
-            for each in filter(Path.is_file, paths)
+            path
+            for path in filter(Path.is_file, paths)
             if is_alone
-            or (each in likely and each.stem.lower() == "decisions")
-            or is_decision_table(each)
+            or (path in likely and path.stem.lower() == "decisions")
+            or is_decision_table(path)
         ]
-        self.other_paths = tuple(each for each in paths if each not in named)
-        self._named = [each.resolve() for each in named]
+        self.other_paths = tuple(path for path in paths if path not in named)
+        self._named = [path.resolve() for path in named]
         files = dict.fromkeys((*self._named, *find_tables(self.other_paths)))
         self._tables = {file: read_decisions(file) for file in files}
         for file, rows in self._tables.items():
             decision_rows.check_patients(file, rows)
             if file not in self._named:
                 decision_rows.check_count(file, len(rows))
-        self._done, self._not_done = Counter[Kind](), list[NotDone]()
+        self._done = Counter[Kind]()
+        self._not_done = list[NotDone]()
         self._refused: set[tuple[Path, int]] = set()
         self.without_studies: list[Json] = []
-        self._skipped, self._warnings = set[Path](), list[str]()
+        self._skipped = set[Path]()
+        self._warnings = list[str]()
         for file, rows in self._tables.items():
             self._warnings += _ambiguous_births(file, rows)
         for path in self.other_paths:  # deeper tables are found only with the images
@@ -135,22 +138,22 @@ class ImportedDecisions:
                         "Format the column as text, and correct the ID. If it is right, remove the "
                         "row, and enter its decision with a command.",
                     )
-            for name, each in answer["growth"].items():
-                growth.setdefault(name, each | {"new": set()})["new"].update(each["new"])
-        for name, each in growth.items():
-            if each["new"] and each["count"] + len(each["new"]) > each["limit"]:
+            for name, usage in answer["growth"].items():
+                growth.setdefault(name, usage | {"new": set()})["new"].update(usage["new"])
+        for name, usage in growth.items():
+            if usage["new"] and usage["count"] + len(usage["new"]) > usage["limit"]:
                 raise LocalFault(
-                    f"Nothing was imported. This clinic has {each['count']} {name}, the decisions "
-                    f"would add {len(each['new'])}, and the limit is {each['limit']}.",
+                    f"Nothing was imported. This clinic has {usage['count']} {name}, the decisions "
+                    f"would add {len(usage['new'])}, and the limit is {usage['limit']}.",
                     "Remove the rows that no longer apply, or end old decisions first.",
                 )
 
     def _original(self, numbers: Iterable[str]) -> str:
         """A Patient ID in the files to import that a spreadsheet would turn into one of these."""
         for number in numbers if self.other_paths else ():
-            for each in possible_originals(number):
-                if each in self._new_ids and number not in self._new_ids:
-                    return each
+            for original in possible_originals(number):
+                if original in self._new_ids and number not in self._new_ids:
+                    return original
         return ""
 
     @cached_property
@@ -177,7 +180,9 @@ class ImportedDecisions:
         Holds are sent after the images, as they need their studies. The other decisions are sent
         before them.
         """
-        for file, lines, answer in self._posted([e for e in Kind if (e is Kind.HOLD) == holds]):
+        for file, lines, answer in self._posted(
+            [kind for kind in Kind if (kind is Kind.HOLD) == holds]
+        ):
             for line, reason in zip(lines, answer["reasons"], strict=True):
                 row = self._tables[file][line]
                 if reason:
@@ -194,7 +199,7 @@ class ImportedDecisions:
             lines = [line for line, row in table.items() if row.decision in kinds]
             for first in range(0, len(lines), AT_ONCE):
                 some = lines[first : first + AT_ONCE]
-                yield file, some, self._post(file, [to_json(table[e]) for e in some], check=check)
+                yield file, some, self._post(file, [to_json(table[at]) for at in some], check=check)
 
     def _post(self, file: Path, rows: list[Json], *, check: bool) -> Json:
         body = {"rows": rows, "issuer": self._issuer, "named": file in self._named, "check": check}
@@ -222,7 +227,7 @@ class ImportedDecisions:
                 "studies. Check them for typing errors:"
             )
             places = [
-                "{patient_id} ({file}, line {line})".format_map(e) for e in self.without_studies
+                "{patient_id} ({file}, line {line})".format_map(row) for row in self.without_studies
             ]
             yield from listed(places, err=True)
 

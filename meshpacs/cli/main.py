@@ -70,7 +70,9 @@ def declared_commands(wanted: str = "") -> Iterator[Declaration]:
         if literal := re.search(r"^COMMANDS = (\{.*?\})\n\n", source, re.MULTILINE | re.DOTALL):
             module = file.removesuffix(".py").replace("/", ".")
             for group, summaries in ast.literal_eval(literal[1]).items():
-                yield from (Declaration(each, module, group, summaries[each]) for each in summaries)
+                yield from (
+                    Declaration(command, module, group, summaries[command]) for command in summaries
+                )
 
 
 class LazyGroup(click.Group):
@@ -85,7 +87,7 @@ class LazyGroup(click.Group):
         """Import a command."""
         del ctx
         declared = next(
-            (each for each in declared_commands(cmd_name) if each.name == cmd_name), None
+            (command for command in declared_commands(cmd_name) if command.name == cmd_name), None
         )
         if declared is None:
             return None
@@ -114,8 +116,10 @@ class LazyGroup(click.Group):
         """Complete the name of a command or option without importing any command."""
         from click.shell_completion import CompletionItem
 
-        commands = (each for each in declared_commands() if each.name.startswith(incomplete))
-        names = [CompletionItem(each.name, help=each.summary) for each in commands]
+        commands = (
+            command for command in declared_commands() if command.name.startswith(incomplete)
+        )
+        names = [CompletionItem(command.name, help=command.summary) for command in commands]
         return names + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -64,7 +64,8 @@ def _watch(
     On a terminal the report is redrawn in place. Otherwise it is printed again when `news_of`
     changes. With `--json`, every reading is printed.
     """
-    out, as_json = console(), is_for_script()
+    out = console()
+    as_json = is_for_script()
     with suppress(KeyboardInterrupt):
         if out.is_terminal and not as_json:
             with Live(console=out, auto_refresh=False) as live:
@@ -98,8 +99,8 @@ def report(reading: Json, width: int) -> Text:
         listing.add_row(member["name"], state, *rates, strip)
     words = texts_in("en").event
     events = [
-        f"{clock(each['at_us'])}  {words(each['name'], each['fields'], each['user'])}"
-        for each in reading["events"][:EVENTS]
+        f"{clock(event['at_us'])}  {words(event['name'], event['fields'], event['user'])}"
+        for event in reading["events"][:EVENTS]
     ]
     parts = (
         listing.fitted(width) if members else text("No other clinic yet."),
@@ -127,7 +128,7 @@ def _availability(member: Json, days: list[str]) -> str:
     words = (
         f"{member['name']} was online in {int(100 * member['availability'])} % of its usual hours"
     )
-    missed = [(day, each["missed"]) for day, each in zip(days, member["days"], strict=True)]
+    missed = [(day, record["missed"]) for day, record in zip(days, member["days"], strict=True)]
     if total := sum(minutes for _, minutes in missed):
         last = max(day for day, minutes in missed if minutes)
         words += f", and off for {total // 60} h {total % 60} min, last on {last}"

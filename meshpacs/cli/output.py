@@ -72,8 +72,8 @@ def print_lines(*lines: Printable, err: bool = False) -> None:
 
     Write a command that is to be typed at another clinic without backticks: it then stays as it is.
     """
-    for each in lines:
-        line = Line(each) if isinstance(each, str) else each
+    for item in lines:
+        line = Line(item) if isinstance(item, str) else item
         if not isinstance(line, Line):
             line.print()
             continue

@@ -147,7 +147,8 @@ def _new_folder(folder: Path) -> Iterator[AddFile]:
 def _new_zip(file: Path) -> Iterator[AddFile]:
     def add(member: tarfile.TarInfo, content: IO[bytes]) -> None:
         info = zipfile.ZipInfo(member.name, time.localtime()[:6])
-        info.file_size, info.external_attr = member.size, 0o644 << 16
+        info.file_size = member.size
+        info.external_attr = 0o644 << 16
         with packed.open(info, "w") as out:
             shutil.copyfileobj(content, out, COPY_BYTES)
 

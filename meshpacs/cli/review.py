@@ -71,7 +71,7 @@ def review_options(command: Callable[..., Any]) -> Callable[..., Any]:
     )
     @wraps(command)
     def with_review(*arguments: Any, **options: Any) -> Any:
-        chosen = {each.name: options.pop(each.name) for each in fields(ReviewOptions)}
+        chosen = {field.name: options.pop(field.name) for field in fields(ReviewOptions)}
         return command(*arguments, review=ReviewOptions(**chosen), **options)
 
     return with_review
@@ -104,7 +104,8 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
         body = {"name": name, "series": series, "number": number}
         return base64.b64decode(client.post("/v1/reviews/picture", body)["jpeg"])
 
-    aside, table = [], {"patients": list[Json]()}
+    aside = []
+    table = {"patients": list[Json]()}
     if options.save:
         check_apart_from_copies(options.save)
         table = client.post("/v1/reviews/pseudonyms", {"name": name}, answer_s=None)
@@ -112,7 +113,7 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
     if not is_for_script():
         print_lines(*review_lines(view), *remark_lines(table["patients"]))
         if view["left_out"]:
-            print_lines("Left out:", *listed([_left_out(each) for each in view["left_out"]]))
+            print_lines("Left out:", *listed([_left_out(series) for series in view["left_out"]]))
         if options.save:
             index = options.save / "index.html"
             print_lines(*aside_lines(aside), f"Open {index}, and apply the tables with --load.")
@@ -143,13 +144,13 @@ def pseudonym_rows(table: Json) -> "list[PseudonymRow]":
     from meshpacs.deidentification.pseudonym_table import PseudonymRow
     from meshpacs.node.core.view_json import from_json
 
-    return [from_json(PseudonymRow, each) for each in table["patients"]]
+    return [from_json(PseudonymRow, row) for row in table["patients"]]
 
 
 def remark_lines(rows: list[Json]) -> Lines:
     """Yield a warning for each remark in a table of pseudonyms. It names no patient."""
     for remark, text in REMARKS.items():
-        if count := sum(remark in each["remarks"] for each in rows):
+        if count := sum(remark in row["remarks"] for row in rows):
             yield warning(
                 f"{text}. The table of pseudonyms has {remark} in {plural(count, 'row')}."
             )
@@ -170,18 +171,31 @@ def _left_out(row: Json) -> str:
 
 def review_lines(view: Json) -> Lines:
     """Yield the numbers of words and masks, and the warnings."""
-    unticked = [each["word"] for each in view["words"] if not each["is_ticked"]]
-    some = f": {', '.join(unticked[:8])}{', …' * (len(unticked) > 8)}" if unticked else "."
-    yield f"Words: {len(view['words']) - len(unticked)} ticked, {len(unticked)} become X{some}"
-    masked = sum(bool(each["masks"]) for each in view["series"])
+    unticked = [word["word"] for word in view["words"] if not word["is_ticked"]]
+    more = ", …" if len(unticked) > 8 else ""
+    examples = f": {', '.join(unticked[:8])}{more}" if unticked else "."
+    yield f"Words: {len(view['words']) - len(unticked)} ticked, {len(unticked)} become X{examples}"
+    masked = sum(bool(series["masks"]) for series in view["series"])
     yield f"Masks: in {masked} of {len(view['series'])} series."
-    if waiting := [e for e in view["series"] if e["suspects"] and e["why"] == "may_have_text"]:
+    if waiting := [
+        series
+        for series in view["series"]
+        if series["suspects"] and series["why"] == "may_have_text"
+    ]:
         yield "OCR suspects text in these series. They are left out until you have looked at them:"
-        yield from listed([f"{e['id']} {e['modality']} {e['description']}" for e in waiting])
+        yield from listed(
+            [f"{series['id']} {series['modality']} {series['description']}" for series in waiting]
+        )
     for key in view["warnings"]:
         yield warning(labels("review")[key])
-    if lacking := [e for e in view["series"] if (e["missing"] or e["lost"]) and not e["why"]]:
+    if lacking := [
+        series
+        for series in view["series"]
+        if (series["missing"] or series["lost"]) and not series["why"]
+    ]:
         from meshpacs.cli.review_tables import missing_text
 
         names = "{id} {modality} {description} ({series_uid})"
-        yield from listed([f"{names.format_map(e)}. {missing_text(e)}" for e in lacking], err=True)
+        yield from listed(
+            [f"{names.format_map(series)}. {missing_text(series)}" for series in lacking], err=True
+        )

@@ -23,7 +23,10 @@ from meshpacs.common.table_files import at_line, read_table, set_aside
 from meshpacs.deidentification import pseudonym_table
 from meshpacs.deidentification.pseudonym_table import PseudonymRow
 
-WORDS, SERIES, INDEX, DIGESTS = "words.csv", "series.csv", "index.html", ".written"
+WORDS = "words.csv"
+SERIES = "series.csv"
+INDEX = "index.html"
+DIGESTS = ".written"
 
 WORKBOOKS = (".xlsx", ".xls", ".ods", ".numbers")
 
@@ -89,39 +92,48 @@ def write_tables(
     Tables that the user has edited are kept under new names, which are returned.
     """
     words = (
-        (_mark(is_set=each["is_ticked"]), each["word"], each["patients"], each["attribute"],
-         each["example"], _word_id(each["word"]))
-        for each in view["words"]
+        (_mark(is_set=word["is_ticked"]), word["word"], word["patients"], word["attribute"],
+         word["example"], _word_id(word["word"]))
+        for word in view["words"]
     )  # fmt: skip
-    series = (
-        (each["id"], _mark(is_set=each["is_looked_at"]), _mark(is_set=each["why"] == "chosen"),
-         _cell(each["masks"]), _mark(is_set=each["why"] == "may_have_text"),
-         each["modality"],
-         each["description"], each["model"], f"{each['columns']}x{each['rows']}",
-         each["instances"], each["version"], _cell(each["suspects"]))
-        for each in view["series"]
+    series_rows = (
+        (series["id"], _mark(is_set=series["is_looked_at"]),
+         _mark(is_set=series["why"] == "chosen"), _cell(series["masks"]),
+         _mark(is_set=series["why"] == "may_have_text"), series["modality"],
+         series["description"], series["model"], f"{series['columns']}x{series['rows']}",
+         series["instances"], series["version"], _cell(series["suspects"]))
+        for series in view["series"]
     )  # fmt: skip
     head = "id looked_at leave_out masks waits modality description model size instances version"
     tables = {
         WORDS: _csv("keep word patients attribute example id", words),
-        SERIES: _csv(f"{head} suspects", series),
+        SERIES: _csv(f"{head} suspects", series_rows),
         pseudonym_table.FILE: pseudonym_table.table_file(pseudonyms),
     }
     with disk_faults(folder):
         folder.mkdir(0o700, parents=True, exist_ok=True)
         (folder / "pictures").mkdir(0o700, exist_ok=True)
-        edited = [e for e in edited_tables(folder, tables) if _content(folder / e) != tables[e]]
+        edited = [
+            name
+            for name in edited_tables(folder, tables)
+            if _content(folder / name) != tables[name]
+        ]
         aside = [set_aside(folder / name) for name in edited]
         for name, content in tables.items():
             write_durably(folder / name, content)
         write_durably(folder / DIGESTS, b"\n".join(map(_digest, tables.values())))
         sections = []
-        for each in (each for each in view["series"] if each["pictures"] or missing_text(each)):
-            paths = [f"pictures/{each['id']}-{number}.jpg" for number in range(each["pictures"])]
+        for series in view["series"]:
+            if not (series["pictures"] or missing_text(series)):
+                continue
+            paths = [
+                f"pictures/{series['id']}-{number}.jpg" for number in range(series["pictures"])
+            ]
             for number, path in enumerate(paths):
-                (folder / path).write_bytes(picture(each["id"], number))
-            sections.append(_section(each, paths))
-        page = PAGE.replace("OPTION", " with <b>--load</b> instead of <b>--save</b>" * needs_load)
+                (folder / path).write_bytes(picture(series["id"], number))
+            sections.append(_section(series, paths))
+        option = " with <b>--load</b> instead of <b>--save</b>" if needs_load else ""
+        page = PAGE.replace("OPTION", option)
         (folder / INDEX).write_text(page.replace("SECTIONS", "\n".join(sections)), "utf-8")
     return aside
 
@@ -154,7 +166,11 @@ def edited_tables(folder: Path, names: Iterable[str] = (WORDS, SERIES)) -> dict[
     with disk_faults(folder):
         found = {name: _content(folder / name) for name in names}
         written = _content(folder / DIGESTS).split()
-    return {name: _digest(e) for name, e in found.items() if e and _digest(e) not in written}
+    return {
+        name: _digest(content)
+        for name, content in found.items()
+        if content and _digest(content) not in written
+    }
 
 
 def _content(file: Path) -> bytes:
@@ -170,7 +186,7 @@ def _digest(content: bytes) -> bytes:
 def missing_text(series: Json) -> str:
     """The sentences about the values that a series' copies lack; empty if they lack none."""
     texts = labels("review")
-    missing = ", ".join(texts[f"missing_{each}"] for each in series.get("missing", ()))
+    missing = ", ".join(texts[f"missing_{purpose}"] for purpose in series.get("missing", ()))
     parts = {"missing": missing, "lost": ", ".join(series.get("lost", ()))}
     return ". ".join(texts[key].format(what=what) for key, what in parts.items() if what)
 
@@ -190,7 +206,7 @@ def _section(series: Json, paths: Sequence[str]) -> str:
         for path in paths
     )
     title = escape(" · ".join(filter(None, map(series.get, ("id", "modality", "description")))))
-    waits = " (left out until it is looked at)" * (series["why"] == "may_have_text")
+    waits = " (left out until it is looked at)" if series["why"] == "may_have_text" else ""
     field = f'<label>masks <input value="{_cell(series["masks"])}"></label>'
     missing = f"<p>{escape(text)}</p>" if (text := missing_text(series)) else ""
     return f"<section><h2>{title}{waits}</h2>{missing}{field}<div>{pictures}</div></section>"
@@ -226,22 +242,24 @@ def read_tables(folder: Path, view: Json) -> Json:
     if not has_tables(folder):
         raise LocalFault(f"{folder} has no {WORDS} and {SERIES}.", "Name the folder of --save.")
     decisions: Json = defaultdict(list)
-    words = {_word_id(each["word"]): each for each in view["words"]}
+    words = {_word_id(word["word"]): word for word in view["words"]}
     for line, row in _rows(folder / WORDS, "w[0-9a-f]{16}", "keep"):
         with _at(folder / WORDS, line):
-            word, keep = words.get(row["id"]), _is_marked(row["keep"])
+            word = words.get(row["id"])
+            keep = _is_marked(row["keep"])
         if word and keep != word["is_ticked"]:
             decisions["tick" if keep else "untick"].append(word["word"])
-    all_series = {each["id"]: each for each in view["series"]}
+    all_series = {series["id"]: series for series in view["series"]}
     columns = "looked_at", "leave_out", "masks", "version"
     for line, row in _rows(folder / SERIES, "s[0-9a-f]{12}", *columns):
         with _at(folder / SERIES, line):
             _decide_series(row, all_series.get(row["id"]), decisions)
-    return {name: each for name, each in decisions.items() if each}
+    return {name: choices for name, choices in decisions.items() if choices}
 
 
 def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) -> None:
-    key, leave_out = row["id"], _is_marked(row["leave_out"])
+    key = row["id"]
+    leave_out = _is_marked(row["leave_out"])
     if series is None:
         if leave_out or row["masks"]:  # its images may be in the review under another id
             raise LocalFault(
@@ -251,7 +269,8 @@ def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) ->
         return
     if leave_out != (series["why"] == "chosen"):
         decisions["leave_out" if leave_out else "take_back"].append(key)
-    before, after = set(map(tuple, series["masks"])), _boxes(row["masks"], series)
+    before = set(map(tuple, series["masks"]))
+    after = _boxes(row["masks"], series)
     if row["version"] != series["version"]:  # release 0.3.0 has listed suspects as masks
         after -= set(map(tuple, series["suspects"]))
     decisions["add_masks"] += [{"series": key, "box": box} for box in after - before]
@@ -263,16 +282,17 @@ def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) ->
 
 def _rows(file: Path, id_form: str, *names: str) -> Iterator[tuple[int, dict[str, str]]]:
     """Yield each row's line number, and its id and the named cells."""
-    table, seen = read_table(file, ["id"], errors="replace"), dict[str, dict[str, str]]()
+    table = read_table(file, ["id"], errors="replace")
+    seen = dict[str, dict[str, str]]()
     columns = {name: table.column(name) for name in ("id", *names)}
-    for each in table.rows:
-        row = {name: each.cells[at].lower() for name, at in columns.items()}
-        with _at(file, each.line):
+    for table_row in table.rows:
+        row = {name: table_row.cells[at].lower() for name, at in columns.items()}
+        with _at(file, table_row.line):
             if any(row.values()) and not re.fullmatch(id_form, row["id"]):
                 raise LocalFault("The row's id is missing or changed.", "Undo that change.")
             if seen.setdefault(row["id"], row) != row:
                 raise LocalFault("An earlier row has this id, and differs.", "Keep one of them.")
-        yield each.line, row
+        yield table_row.line, row
 
 
 @contextmanager

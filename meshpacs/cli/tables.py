@@ -67,7 +67,8 @@ class Table:
         """Return the width of each column that stays in the table."""
         from rich.cells import cell_len
 
-        widths, wanted = {}, {}
+        widths = {}
+        wanted = {}
         for column, heading in enumerate(self._headings):
             lines = [line for row in self._rows for line in row[column].plain.split("\n")]
             words = lines if column in self._right else " ".join(lines).split()
@@ -75,7 +76,8 @@ class Table:
             wanted[column] = max(map(cell_len, [*lines, *heading.plain.split("\n")]))
         while _total(widths) > width and len(widths) > 1:
             longest = max(list(widths)[1:], key=widths.__getitem__)
-            if not self._headings[longest]:  # nothing would say what its cells are
+            # Narrow a column without a heading instead: elsewhere its cells would lack a label.
+            if not self._headings[longest]:
                 return widths | {longest: max(1, widths[longest] + width - _total(widths))}
             del widths[longest]
         for _ in range(width - _total(widths)):

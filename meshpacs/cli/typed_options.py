@@ -27,7 +27,9 @@ class Reader(NamedTuple):
 
     def __call__(self, ctx: click.Context, option: click.Parameter, value: Any) -> Any:
         if isinstance(value, tuple):
-            return tuple(e for text in value for e in _entries(self._read(ctx, option, text)))
+            return tuple(
+                entry for text in value for entry in _entries(self._read(ctx, option, text))
+            )
         return value and self._read(ctx, option, value)
 
     def _read(self, ctx: click.Context, option: click.Parameter, text: str) -> Clean:
@@ -54,7 +56,7 @@ def say_readings() -> None:
 def say_reading(name: str, typed: str, clean: Clean) -> None:
     """Say on standard error how a value was read, unless only its case or spaces differ."""
     entries = _entries(clean)
-    if [each.casefold().split() for each in entries] != [typed.casefold().split()]:
+    if [entry.casefold().split() for entry in entries] != [typed.casefold().split()]:
         read = " and ".join(map(repr, entries))
         line = " ".join(filter(None, ("Read", name, f"{typed!r} as {read}.")))
         print_lines(warning(line.replace("\\\\", "\\")))  # `repr` doubles the backslashes of DICOM

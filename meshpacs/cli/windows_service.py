@@ -111,17 +111,18 @@ def install(home: Home, *, start: bool) -> None:
 def _require_shared_program() -> None:
     """Check that the service can read the program, and that no ordinary user owns it."""
     profiles = Path.home().parent
-    for each in (Path(sys.executable), Path(sys.base_prefix), Path(__file__)):
-        if each.is_relative_to(profiles):
+    for path in (Path(sys.executable), Path(sys.base_prefix), Path(__file__)):
+        if path.is_relative_to(profiles):
             raise LocalFault(
-                f"The service cannot run {each}, which is in the folder of a user.",
+                f"The service cannot run {path}, which is in the folder of a user.",
                 "Install Python and meshpacs for all users (`meshpacs help install`).",
             )
 
 
 def _prepare(home: Home) -> None:
     """Create the home, and give it to the service and the administrators."""
-    files, folder = _windows("files"), home.folder
+    files = _windows("files")
+    folder = home.folder
     if fault := network_fault(folder):
         raise fault
     with disk_faults(folder):
@@ -140,7 +141,8 @@ def _prepare(home: Home) -> None:
             raise LocalFault(
                 f"{folder} has other files, but no node.", "Choose an empty folder with --home."
             )
-        users = [files.current_user()] if home.has_node else []  # its creator keeps access
+        # The user who has created the node keeps access.
+        users = [files.current_user()] if home.has_node else []
         files.set_acl(folder, sddl.private_acl(*users, folder=True))
         # These do not inherit it if an earlier release has written them.
         for secret in (*folder.glob("*"), *home.dicom_tls.glob("*")):
@@ -162,7 +164,8 @@ def _stop(services: Any) -> None:
 
 def _wait_ready(home: Home) -> None:
     """Wait until the node answers, and give up as soon as its log has a new failure."""
-    deadline, log = time.monotonic() + WAIT_S, home.service_log
+    deadline = time.monotonic() + WAIT_S
+    log = home.service_log
 
     def lines() -> list[str]:
         with suppress(OSError), log.open("rb") as file:

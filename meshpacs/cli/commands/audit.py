@@ -47,21 +47,22 @@ def who(patient: str, study: str, *, everywhere: bool, holders: bool | None, hom
         query += "&everywhere="
     if holders is not None:
         query += f"&holders={'yes' if holders else 'no'}"
-    document = Client(home).get(f"/v1/access?{query}", may_take_long=True)  # years are read
+    # The node may have to read years of the audit log.
+    document = Client(home).get(f"/v1/access?{query}", may_take_long=True)
     yield Answer(document)
     at = ("Clinic",) if everywhere or document["clinics"] else ()
     listing = Table("Time", *at, "User", "From", "Event", "Patient", "Study", "Detail")
-    for each in document["accesses"]:
-        place = ", ".join(filter(None, (each["clinic"], each["address"])))
+    for access in document["accesses"]:
+        place = ", ".join(filter(None, (access["clinic"], access["address"])))
         listing.add_row(
-            clock(each["at_us"]),
-            *([each["record_of"]] if at else ()),
-            each["user"],
+            clock(access["at_us"]),
+            *([access["record_of"]] if at else ()),
+            access["user"],
             place,
-            each["event"] + (" (refused)" if each["failed"] else ""),
-            "^^^".join(filter(None, (each["patient_id"], each["issuer"]))),
-            each["study_uid"],
-            each["detail"],
+            access["event"] + (" (refused)" if access["failed"] else ""),
+            "^^^".join(filter(None, (access["patient_id"], access["issuer"]))),
+            access["study_uid"],
+            access["detail"],
         )
     yield listing or "The audit log has no such entry."
     for clinic in document["clinics"]:

@@ -126,7 +126,7 @@ def backup(
         ],
         "tally": to_json(done.tally),
     }
-    is_whole = not (done.missing or any(each.is_problem for each in done.kept))
+    is_whole = not (done.missing or any(file.is_problem for file in done.kept))
     yield Answer(document, incomplete=not (is_whole and done.tally.complete))
     yield from _backup_lines(done, folder, is_whole=is_whole)
     if needs_paper:
@@ -195,9 +195,9 @@ def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
         quoted = quoting.quote(str(folder.absolute()))
         yield warning(f"  `meshpacs restore {quoted} --archive` brings them back.")
     if others := [
-        each.name if done.is_encrypted else f"{each.name} ({each.copy})"
-        for each in done.kept
-        if not each.is_problem
+        file.name if done.is_encrypted else f"{file.name} ({file.copy})"
+        for file in done.kept
+        if not file.is_problem
     ]:
         yield "It also keeps these files, which the home lacks, until `--forget FILE`:"
         yield from listed(others)
@@ -259,7 +259,7 @@ def restore(
 
     Unless the home has the key of an encrypted backup, it is read from the standard input.
     """
-    if only_check + archive + sum(each is not None for each in (study_uid, images, target)) > 1:
+    if only_check + archive + sum(option is not None for option in (study_uid, images, target)) > 1:
         raise click.UsageError(
             "Use only one of --check, --study, --archive, --images and --decrypt."
         )
@@ -336,7 +336,8 @@ def _decrypt(folder: Path, home: Home, target: Path, file: str | None) -> Output
         key = _typed_key()
     if key is None:
         raise LocalFault(f"There is no encrypted backup in {folder}.", "Check the folder.")
-    count, damaged = 1, list[str]()
+    count = 1
+    damaged = list[str]()
     if file is not None:
         target = decrypt_file(folder, key, target, file)
     else:
@@ -413,7 +414,9 @@ def _next_steps(home: Home, date: str) -> Lines:
 
     clinics = 1
     with suppress(MeshError):  # the damaged files were reported above
-        clinics = sum(e.answers for e in read_stored_identity(home).roster.members().values())
+        clinics = sum(
+            member.answers for member in read_stored_identity(home).roster.members().values()
+        )
     if clinics > 1:
         yield FROM_OTHERS.format(date=date)
     else:

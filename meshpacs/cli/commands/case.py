@@ -83,19 +83,20 @@ def find(
     found = Client(home).post("/v1/cases/find", body, answer_s=None)
     silent = found["not_answered"]
     yield Answer(found, incomplete=silent)
-    table = Table("Diagnosis", "Modality", "Clinic", "Community", *["Similarity"] * bool(like))
-    for each in found["cases"]:
-        about = [each[key] for key in ("diagnosis", "modality", "clinic", "community")]
-        table.add_row(*about, *([f"{each['similarity']:.2f}"] if like else ()))
+    table = Table("Diagnosis", "Modality", "Clinic", "Community", *(["Similarity"] if like else ()))
+    for entry in found["cases"]:
+        about = [entry[key] for key in ("diagnosis", "modality", "clinic", "community")]
+        table.add_row(*about, *([f"{entry['similarity']:.2f}"] if like else ()))
     yield table
     if found["after"]:
         yield f"There are more: add --after={found['after']}"
     if found["not_compared"]:
         yield f"Not compared, for lack of a picture: {plural(found['not_compared'], 'case')}."
     asked = len(found["asked"])
+    missing = f", not {', '.join(silent)}" if silent else ""
     yield (
         f"{plural(len(found['cases']), 'case')}; {asked - len(silent)} of "
-        f"{plural(asked, 'clinic')} answered{', not ' * bool(silent)}{', '.join(silent)}"
+        f"{plural(asked, 'clinic')} answered{missing}"
     )
 
 
@@ -105,9 +106,9 @@ def list_(home: Home) -> Output:
     found = Client(home).get("/v1/cases", may_take_long=True)
     yield Answer(found)
     table = Table("Community", "Diagnosis", "Study UID")
-    for each in found["cases"]:
-        diagnosis = each["diagnosis"] or "(not in the backup: publish it again)"
-        table.add_row(each["community"], diagnosis, each["original"] or each["study_uid"])
+    for entry in found["cases"]:
+        diagnosis = entry["diagnosis"] or "(not in the backup: publish it again)"
+        table.add_row(entry["community"], diagnosis, entry["original"] or entry["study_uid"])
     yield table or "This clinic has published no case."
 
 

@@ -55,14 +55,16 @@ def count(query: tuple[str, ...], home: Home) -> Output:
     """
     found = Client(home).post("/v1/count", {"query": read_query(" ".join(query))}, answer_s=FIND_S)
     clinics = found["clinics"]
-    answered = [each for each in clinics if each["status"] == "answered"]
+    answered = [clinic for clinic in clinics if clinic["status"] == "answered"]
     yield Answer(found, incomplete=len(answered) < len(clinics))
-    width = max((len(each["clinic"]) for each in clinics), default=0)
-    for each in clinics:
-        told = _counted(each) if each in answered else _status(each)
-        yield f"{each['clinic']:{width}}  {told}"
+    width = max((len(clinic["clinic"]) for clinic in clinics), default=0)
+    for clinic in clinics:
+        told = _counted(clinic) if clinic in answered else _status(clinic)
+        yield f"{clinic['clinic']:{width}}  {told}"
     left = (
-        f"; {plural(min(e['left'] for e in answered), 'count')} left this month" if answered else ""
+        f"; {plural(min(clinic['left'] for clinic in answered), 'count')} left this month"
+        if answered
+        else ""
     )
     yield f"{len(answered)} of {plural(len(clinics), 'clinic')} answered{left}"
 
@@ -143,11 +145,11 @@ def list_(home: Home) -> Output:
     found = Client(home).get("/v1/collections")
     yield Answer(found)
     table = Table("Collection", "Id", "Kind", "Of", "Until", "State")
-    for each in found["collections"]:
-        fetched, studies = (sum(s[key] for s in each["sources"]) for key in ("fetched", "studies"))
-        state = _own_state(each["own"]) if each["own"] else f"{fetched} of {studies} fetched"
-        kind = "community" if each["community"] else "project"
-        table.add_row(each["name"], each["id"][:8], kind, each["creator"], each["until"], state)
+    for entry in found["collections"]:
+        fetched, studies = (sum(s[key] for s in entry["sources"]) for key in ("fetched", "studies"))
+        state = _own_state(entry["own"]) if entry["own"] else f"{fetched} of {studies} fetched"
+        kind = "community" if entry["community"] else "project"
+        table.add_row(entry["name"], entry["id"][:8], kind, entry["creator"], entry["until"], state)
     yield table or "This node has no collection, and nobody has requested one."
 
 
@@ -291,14 +293,14 @@ def _answer(view: Json) -> Output:
         if view[key]:
             yield f"  {key:8} {view[key]}"
     rows = [("this clinic", _own_state(view["own"]))] if view["own"] else []
-    for each in view["sources"]:
-        parts = [_status(each)] if each["status"] != "open" else []
-        if each["release"]:
-            parts += [f"release {each['release']}", count_studies(each["studies"])]
-            parts += [] if view["community"] else [f"{each['fetched']} fetched"]
-            parts += [f"{each['withdrawn']} withdrawn"] if each["withdrawn"] else []
-        parts += ["no answer now"] if each["is_silent"] and each["status"] != "unasked" else []
-        rows.append((each["clinic"], ", ".join(parts) or "accepted"))
+    for source in view["sources"]:
+        parts = [_status(source)] if source["status"] != "open" else []
+        if source["release"]:
+            parts += [f"release {source['release']}", count_studies(source["studies"])]
+            parts += [] if view["community"] else [f"{source['fetched']} fetched"]
+            parts += [f"{source['withdrawn']} withdrawn"] if source["withdrawn"] else []
+        parts += ["no answer now"] if source["is_silent"] and source["status"] != "unasked" else []
+        rows.append((source["clinic"], ", ".join(parts) or "accepted"))
     for clinic, state in rows:
         yield f"{clinic:{max(len(name) for name, _ in rows)}}  {state}"
     if view["own"]:
@@ -312,7 +314,8 @@ def _own_lines(view: Json) -> Lines:
     from meshpacs.features.research.collections.views import OwnPartView
     from meshpacs.node.core.view_json import from_json
 
-    name, own = view["name"], from_json(OwnPartView, view["own"])
+    name = view["name"]
+    own = from_json(OwnPartView, view["own"])
     yield from request_findings(own)
     if view["community"] and own.decision == "waiting":
         yield f"Next: `meshpacs collection accept {name}`, or decline."

@@ -108,9 +108,10 @@ def _values(settings: tuple[str, ...], home: Home) -> dict[str, "Value"]:
         key, equals, text = setting.partition("=")
         if not equals:
             raise LocalFault(f"{setting!r} has no value.", "Write KEY=VALUE, without spaces.")
-        kind = next((each.kind for each in SETTINGS.values() if each.key == key), None)
+        kind = next((setting.kind for setting in SETTINGS.values() if setting.key == key), None)
         members = _member_names(home) if kind == "members" and set(text) & {*",;"} else ()
-        before, value = values.get(key), typed_value(key, text, members)
+        before = values.get(key)
+        value = typed_value(key, text, members)
         if value and (isinstance(value, tuple) or kind == "time"):
             say_reading(key, text, value if isinstance(value, tuple) else str(value))
         elif isinstance(value, float) and "," in text:
@@ -129,4 +130,4 @@ def _member_names(home: Home) -> list[str]:
         return [peer["name"] for peer in Client(home).get("/v1/peers")["peers"]]
     except NodeNotRunning:
         with home.lock():
-            return [each.name for each in read_stored_identity(home).roster.members().values()]
+            return [member.name for member in read_stored_identity(home).roster.members().values()]

@@ -39,7 +39,8 @@ def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Hom
     The choice can be changed until --remove. Without a study, exits with 1 if any image is waiting
     for a decision.
     """
-    if (use is not None) + remove != (study_uid is not None):
+    actions = [use is not None, remove].count(True)
+    if actions != (0 if study_uid is None else 1):
         raise click.UsageError("Give a study and either --use or --remove; or nothing, for a list.")
     client = Client(home)
     if study_uid is not None:
@@ -57,7 +58,7 @@ def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Hom
         return
     document = client.get("/v1/conflicts")
     yield Answer(document, incomplete=document["conflicts"])
-    lost = sum(not each["kept_bytes"] for each in document["conflicts"])
+    lost = sum(not study["kept_bytes"] for study in document["conflicts"])
     yield from conflict_lines(document["studies"], lost)
 
 
@@ -70,7 +71,7 @@ def conflict_lines(documents: list[Json], lost: int = 0) -> Lines:
     from meshpacs.node.corrections.findings import version_findings
     from meshpacs.node.corrections.views import VersionsView
 
-    studies = [from_json(VersionsView, each) for each in documents]
+    studies = [from_json(VersionsView, document) for document in documents]
     if lost:
         yield (
             f"The active version of {plural(lost, 'image')} is missing from the disk; another one "
@@ -84,13 +85,13 @@ def conflict_lines(documents: list[Json], lost: int = 0) -> Lines:
         yield f"Corrected studies; to withdraw a correction: {withdraw}"
         yield from listed([correction(study) for study in reversed(corrected)])
         yield ""
-    for study in (each for each in studies if each not in corrected):
+    for study in (study for study in studies if study not in corrected):
         yield f"Study {study.study_uid} ({study.origin}, {clock(study.arrived_us)})"
         yield from indented(version_findings(study))
         if study.differences:
             listing = Table("Attribute", "Active", "Inactive")
-            for each in study.differences:
-                listing.add_row(each.keyword, each.used, each.other)
+            for difference in study.differences:
+                listing.add_row(difference.keyword, difference.used, difference.other)
             yield listing
         command = typable(f"meshpacs conflicts {study.study_uid}")
         first = "keeps" if study.undecided else "activates"
@@ -103,7 +104,9 @@ def conflict_lines(documents: list[Json], lost: int = 0) -> Lines:
 
 def correction(study: "VersionsView") -> str:
     """Say how a study's description was corrected."""
-    changes = ", ".join(f"{each.keyword} {each.change}" for each in study.differences)
+    changes = ", ".join(
+        f"{difference.keyword} {difference.change}" for difference in study.differences
+    )
     return (
         f"{study.study_uid}, {study.origin}, {clock(study.arrived_us)}: "
         f"{changes or 'only attributes that no list shows'}"

@@ -199,7 +199,9 @@ def study_lines(view: Json) -> Lines:
         yield f"Used by {plural(view['used_by'], 'clinic')}: its demand is {view['demand']:.1f}."
     if view["erased"]:
         yield f"Erased from it: {plural(view['erased'], 'image')} (`meshpacs erase --list`)."
-    owners = [f"{each['name']} ({plural(each['instances'], 'image')})" for each in view["owners"]]
+    owners = [
+        f"{owner['name']} ({plural(owner['instances'], 'image')})" for owner in view["owners"]
+    ]
     facts = view | {"owners": owners, "kept_until": [view["kept_until"]]}
     for key in FACTS:
         if names := ", ".join(facts[key]):

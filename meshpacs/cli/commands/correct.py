@@ -135,5 +135,7 @@ def _change_lines(document: Json) -> Lines:
     for study in view.studies:
         parts = iso_day(study.study_date), study.description, plural(study.images, "image")
         yield f"Study {study.study_uid}: {', '.join(filter(None, parts))}"
-        yield from listed([f"{each.keyword}: {each.change}" for each in study.differences])
+        yield from listed(
+            [f"{difference.keyword}: {difference.change}" for difference in study.differences]
+        )
     yield from correction_findings(view)

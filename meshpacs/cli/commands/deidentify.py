@@ -60,7 +60,7 @@ def deidentify(
     words = {"tick": tick, "untick": untick}
     with progress_text("inspecting") as show_progress, ungrouped():
         done = trio.run(_run, source, target, folder, key, words, show_progress)
-    yield Answer(done, incomplete=any(each["why"] != "not_dicom" for each in done["left_out"]))
+    yield Answer(done, incomplete=any(file["why"] != "not_dicom" for file in done["left_out"]))
     yield from _lines(done)
     if key and done["is_new_key"]:
         yield warning(
@@ -105,7 +105,8 @@ async def _run(
     from meshpacs.deidentification.views import Decisions
     from meshpacs.node.core.view_json import to_json
 
-    workers, step = Workers(), "inspecting"
+    workers = Workers()
+    step = "inspecting"
     folders = Folders(source, target, folder, workers)
     review = folders.review
 
@@ -154,7 +155,9 @@ async def _run(
         "left_out": [{"path": path, "why": why.value} for path, why in result.left_out],
         "review_in": str(folder.absolute()),
         "review": view,
-        "remarks": [{"pseudonym": e.pseudonym, "remarks": e.remarks} for e in rows if e.remarks],
+        "remarks": [
+            {"pseudonym": row.pseudonym, "remarks": row.remarks} for row in rows if row.remarks
+        ],
         "set_aside": aside,
         "is_new_key": is_new_key,
     }
@@ -168,7 +171,9 @@ def _lines(done: Json) -> Lines:
     if done["left_out"]:
         yield f"Left out: {plural(len(done['left_out']), 'file')}."
         texts = labels("review")
-        yield from listed([f"{e['path']}: {texts['why_' + e['why']]}" for e in done["left_out"]])
+        yield from listed(
+            [f"{file['path']}: {texts['why_' + file['why']]}" for file in done["left_out"]]
+        )
     yield from aside_lines(done["set_aside"])
     yield from remark_lines(done["remarks"])
     yield f"The pseudonym of each Patient ID is in {Path(done['review_in'], 'pseudonyms.csv')}."

@@ -94,14 +94,14 @@ def expired(*, erase: bool, yes: bool, home: Home) -> Output:
         yield from _erase_expired(client, document["studies"], yes=yes)
         return
     yield Answer(document)
-    for each in document["studies"]:
-        yield f"{each['study_uid']}  kept until {each['kept_until']}"
+    for study in document["studies"]:
+        yield f"{study['study_uid']}  kept until {study['kept_until']}"
     if not document["studies"]:
         yield NONE_EXPIRED
 
 
 def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
-    uids = list(dict.fromkeys(each["study_uid"] for each in studies))
+    uids = list(dict.fromkeys(study["study_uid"] for study in studies))
     if uids and not yes:
         ask(f"Erase {count_studies(len(uids))} whose retention period has ended at all clinics?")
     done: Json = {"erased": [], "waiting": [], "left": {}, "unsupporting": [], "with_results": 0}

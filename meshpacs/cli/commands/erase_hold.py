@@ -40,7 +40,7 @@ RESTRICTION_STATES = {
 @click.argument("study_uid", required=False)
 @click.option(
     "--reason",
-    type=click.Choice([each.value for each in EraseReason]),
+    type=click.Choice([reason.value for reason in EraseReason]),
     help="The reason. Other clinics see it.",
 )
 @click.option(
@@ -157,9 +157,11 @@ def _sentences(document: Json) -> Lines:
     from meshpacs.node.erasure.views import EraseView
 
     # The JSON has each member's name beside its id, and the view has one table of names.
-    members: Json = {"copies": {each["node"]: each["instances"] for each in document["copies"]}}
-    members |= {key: [e["node"] for e in document[key]] for key in ("unheard", "unsupporting")}
-    names = {each["node"]: each["name"] for key in members for each in document[key]}
+    members: Json = {"copies": {copy["node"]: copy["instances"] for copy in document["copies"]}}
+    members |= {
+        key: [member["node"] for member in document[key]] for key in ("unheard", "unsupporting")
+    }
+    names = {member["node"]: member["name"] for key in members for member in document[key]}
     view = from_json(EraseView, document | members | {"names": names})
     if view.waiting:
         approve = f"meshpacs erase {view.study_uid} --approve"
@@ -196,7 +198,7 @@ def _erasure_lines(document: Json) -> Lines:
 @click.argument("study_uid", required=False)
 @click.option(
     "--reason",
-    type=click.Choice([each.value for each in HoldReason]),
+    type=click.Choice([reason.value for reason in HoldReason]),
     default=HoldReason.RETENTION.value,
     show_default=True,
     help="The reason. Other clinics see it.",

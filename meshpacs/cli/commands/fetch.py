@@ -117,7 +117,8 @@ def _fetch(client: Client, body: Json) -> Json:
 def _fetch_own(client: Client) -> Output:
     """Fetch the studies that this clinic owns and only others have."""
     found = client.post("/v1/own-studies", answer_s=None)
-    studies, partial = found["studies"], []
+    studies = found["studies"]
+    partial = []
     for study_uid in studies:
         try:
             done = _fetch(client, {"study_uid": study_uid})
@@ -143,7 +144,9 @@ def _fetch_own(client: Client) -> Output:
             "Unless they were erased (`meshpacs erase --list`), have that clinic use the command "
             "`fetch STUDY_UID --to FOLDER`, and import the folder here:"
         )
-        yield from listed([f"{e['study_uid']} at {e['holder']}" for e in unlisted], err=True)
+        yield from listed(
+            [f"{study['study_uid']} at {study['holder']}" for study in unlisted], err=True
+        )
     away = found.get("away_until_us", {})
     for name, until_us in sorted(away.items()):
         yield (

@@ -152,7 +152,8 @@ def find(
     body: Json = {"keys": list(filter(is_key, keys)), "level": level.upper(), "scope": scope}
     words = " ".join(word for word in keys if not is_key(word))
     if all_text is not None:
-        body["all_text"], words = read_query(f"{all_text} {words}".rstrip()), ""
+        body["all_text"] = read_query(f"{all_text} {words}".rstrip())
+        words = ""
     elif words:
         body["text"] = words
     body |= {key: value for key, value in limits.items() if value is not None}
@@ -203,7 +204,7 @@ def _found_lines(found: Json) -> Lines:
         yield _matches_table(found)
     members = found["report"]["members"] if found["report"] else ()
     covered = {
-        missing_answer(each) for each in members if (each.get("absence") or {}).get("covered")
+        missing_answer(member) for member in members if (member.get("absence") or {}).get("covered")
     }
     for number, sentence in enumerate(completeness(found["report"])):
         yield Line(sentence, "bold" if number == 0 else "" if sentence in covered else "yellow")

@@ -155,6 +155,6 @@ def _details(rule: Json) -> Iterator[str]:
     counts = ", ".join(f"{rule[state]} {state}" for state in STATES if rule[state])
     yield f"Studies: {counts or 'none'}."
     yield from rule["reasons"]
-    for each in rule["studies"]:
-        state = f"{each['state']}, {clock(each['since_us'])}"
-        yield f"{each['study_uid']}: {state}. {each['reason']}".rstrip()
+    for study in rule["studies"]:
+        state = f"{study['state']}, {clock(study['since_us'])}"
+        yield f"{study['study_uid']}: {state}. {study['reason']}".rstrip()

@@ -21,8 +21,8 @@ def list_(home: Home) -> Output:
     """List the founders, and whether this node is one."""
     document = Client(home).get("/v1/founders")
     yield Answer(document)
-    for each in document["founders"]:
-        yield f"{each['id']}{'  this node' if each['here'] else ''}"
+    for entry in document["founders"]:
+        yield f"{entry['id']}{'  this node' if entry['here'] else ''}"
 
 
 @node_command(founder)

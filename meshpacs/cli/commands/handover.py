@@ -36,7 +36,8 @@ def handover(
     All clinics are alerted. For seven days nothing is deleted through the handover, and it can be
     stopped. Restrictions, corrections, legal holds and erasures stay in force.
     """
-    if (to is not None) + accept + stop + list_all != 1 or (old is None) != list_all:
+    actions = [to is not None, accept, stop, list_all].count(True)
+    if actions != 1 or (old is None) != list_all:
         raise click.UsageError("Give OLD with --to NEW, --accept or --stop; or only --list.")
     client = Client(home)
     if list_all:
@@ -48,14 +49,15 @@ def handover(
         answer = client.post(route, {"who": old}, answer_s=FIND_S)
     yield Answer(answer)
     if list_all:
-        lines = [f"{day(each['offered_us'])}: {_state(each)}" for each in answer["handovers"]]
+        lines = [f"{day(offer['offered_us'])}: {_state(offer)}" for offer in answer["handovers"]]
         yield "\n".join(lines) or "No studies were handed over."
     else:
         yield from _lines(answer)
 
 
 def _state(view: Json) -> str:
-    old, new = view["name"], view["successor_name"]
+    old = view["name"]
+    new = view["successor_name"]
     match view["state"]:
         case "offered":
             return f"The studies of {old} are offered to {new}."

@@ -65,7 +65,8 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     yield from decisions.warnings()
     decisions.check()
     decisions.send(holds=False)
-    summary, not_stored = dict.fromkeys(COUNTS, 0) | {"finished": True}, list[Json]()
+    summary = dict.fromkeys(COUNTS, 0) | {"finished": True}
+    not_stored = list[Json]()
     if decisions.other_paths:
         summary, not_stored = import_paths(
             home, decisions.other_paths, issuer, decisions.note_skipped
@@ -149,7 +150,8 @@ def import_paths(
         for event in events:
             if event["event"] != "file":
                 continue
-            count, size_bytes = count + 1, size_bytes + event["size_bytes"]
+            count = count + 1
+            size_bytes = size_bytes + event["size_bytes"]
             show_progress(f"{plural(count, 'file')}, {size(size_bytes)}")
             if event["taken"] in ("refused", "conflict"):
                 not_stored.append({key: event[key] for key in ("name", "taken", "reason")})
@@ -203,7 +205,8 @@ def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, N
     from meshpacs.node.core.view_json import to_json
     from meshpacs.node.incoming.tar_import import FilePacker, Package
 
-    client, counts = Client(home), dict.fromkeys(COUNTS, 0)
+    client = Client(home)
+    counts = dict.fromkeys(COUNTS, 0)
     route = f"/v1/import/files?{urlencode({'issuer': issuer})}"
     with FilePacker(paths, home.folder) as packer:
         for found in packer:

@@ -294,7 +294,8 @@ def _node_json(home: Home, *, created: bool) -> Json:
     from meshpacs.node.core.config_file import load_config
     from meshpacs.node.core.init_join import is_separate_practice, read_identity
 
-    config, facts = load_config(home.config), home.facts()
+    config = load_config(home.config)
+    facts = home.facts()
     return {
         "created": created,
         "home": str(home.folder),
@@ -346,7 +347,8 @@ def _copies_lines(home: Home) -> Lines:
     from meshpacs.node.core.config_file import load_config
 
     config = load_config(home.config)
-    others, most = config.copies_least - 1, config.copies_most - 1
+    others = config.copies_least - 1
+    most = config.copies_most - 1
     if "*" not in config.copies_members:
         most = min(most, len(config.copies_members))
         others = min(others, most)
@@ -375,7 +377,8 @@ def _holder_lines(home: Home) -> Lines:
     from meshpacs.node.core.holder_choice import ALL_MEMBERS, needs_choice, possible_holders
     from meshpacs.node.core.init_join import read_stored_identity
 
-    config, stored = load_config(home.config), read_stored_identity(home)
+    config = load_config(home.config)
+    stored = read_stored_identity(home)
     clinics = possible_holders(stored.roster, stored.identity.node)
     names = {node.hex(): name for node, name in clinics.items()}
     if needs_choice(config):
@@ -387,7 +390,7 @@ def _holder_lines(home: Home) -> Lines:
             yield "So invite your holders first, and choose them before you invite others:"
         yield "`meshpacs config set copies.members=NAME,NAME`."
     elif config.copies_least > 1 and ALL_MEMBERS not in config.copies_members:
-        chosen = ", ".join(sorted(names.get(each, each) for each in config.copies_members))
+        chosen = ", ".join(sorted(names.get(member, member) for member in config.copies_members))
         yield f"Copies go only to: {chosen}." if chosen else "copies.members allows no clinic."
 
 

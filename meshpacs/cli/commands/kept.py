@@ -26,9 +26,11 @@ def kept(remove: str | None, home: Home) -> Output:
         yield "No search is kept."
         return
     listing = Table("ID", "Search", "Kept by", "State", "Expires")
-    for each in view["searches"]:
-        words = " ".join((each["text"], *each["keys"])).strip()
-        listing.add_row(each["id"], words, each["user"], _state(each), clock(each["expires_us"]))
+    for search in view["searches"]:
+        words = " ".join((search["text"], *search["keys"])).strip()
+        listing.add_row(
+            search["id"], words, search["user"], _state(search), clock(search["expires_us"])
+        )
     yield listing
 
 

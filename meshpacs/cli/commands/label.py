@@ -58,7 +58,7 @@ def label(
     given = dict(map(parse_label, labels))
     if len(given) < len(labels):
         raise click.UsageError("Two labels have the same key: case and punctuation are ignored.")
-    _tell_rewritten((*remove, *(each.partition("=")[0] for each in labels)))
+    _tell_rewritten((*remove, *(text.partition("=")[0] for text in labels)))
     typed = dict.fromkeys(map(checked_key, remove), "") | given
     wanted = _read(table, encoding) if table else {series_uid: typed} if series_uid else {}
     body = {"name": name, "labels": wanted}
@@ -68,8 +68,8 @@ def label(
         count = sum(map(len, wanted.values()))
         yield f"{plural(count, 'label')} of {len(wanted)} series: {done['changed']} changed."
     else:
-        for uid, each in done["labels"].items():
-            yield f"{uid}  {', '.join(map('='.join, each.items())) or 'no labels'}"
+        for uid, study_labels in done["labels"].items():
+            yield f"{uid}  {', '.join(map('='.join, study_labels.items())) or 'no labels'}"
         if not done["labels"]:
             yield "No series has a label."
 
@@ -83,13 +83,15 @@ def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
         columns = ", ".join(table.ignored)
         print_lines(warning(f"Not read, as exports have such columns already: {columns}."))
     _tell_rewritten(
-        each for at, each in enumerate(source.headings) if at != source.column(*SERIES_HEADINGS)
+        heading
+        for at, heading in enumerate(source.headings)
+        if at != source.column(*SERIES_HEADINGS)
     )
     if source.comments:
-        lines = ", ".join(f"line {each}" for each in source.comments[:10])
-        more = f", and {len(source.comments) - 10} more" * (len(source.comments) > 10)
+        lines = ", ".join(f"line {line}" for line in source.comments[:10])
+        more = f", and {len(source.comments) - 10} more" if len(source.comments) > 10 else ""
         print_lines(warning(f"Skipped as comments, with # and no series: {lines}{more}."))
-    texts = (text for each in table.labels.values() for pair in each.items() for text in pair)
+    texts = (text for labels in table.labels.values() for pair in labels.items() for text in pair)
     if source.is_guessed and (example := next((t for t in texts if not t.isascii()), "")):
         advice = f'Read as Windows-1252. If "{example}" is wrong, repeat it with --encoding.'
         print_lines(warning(advice))
@@ -99,5 +101,7 @@ def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
 def _tell_rewritten(keys: Iterable[str]) -> None:
     from meshpacs.features.research.datasets.labels import folded_key, is_rewritten
 
-    if read := [f"{e} as {folded_key(e)}" for e in keys if folded_key(e) and is_rewritten(e)]:
+    if read := [
+        f"{key} as {folded_key(key)}" for key in keys if folded_key(key) and is_rewritten(key)
+    ]:
         print_lines(warning(f"Read {', '.join(read)}."))

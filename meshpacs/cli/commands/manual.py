@@ -32,7 +32,7 @@ def help_(words: tuple[str, ...]) -> None:
     elif meshpacs.get_command(click.get_current_context(), words[0]):
         meshpacs.main([*words, "--help"], prog_name="meshpacs", standalone_mode=False)
     else:
-        similar = [each for each in pages if name in each] or get_close_matches(name, pages)
+        similar = [page for page in pages if name in page] or get_close_matches(name, pages)
         guess = f"Did you mean `meshpacs help {similar[0]}`? " if similar else ""
         raise LocalFault(
             f"The manual has no page {' '.join(words)!r}.", f"{guess}`meshpacs help` lists all."

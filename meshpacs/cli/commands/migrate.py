@@ -186,7 +186,7 @@ def _release(client: Client, studies: tuple[str, ...], *, undecided: bool, yes: 
             ask(
                 f"Other clinics will find, fetch and keep {count_studies(count)}, except those of "
                 "restricted patients. Have the objections from the old PACS been "
-                f"entered{', and the patients checked' * undecided}?"
+                f"entered{', and the patients checked' if undecided else ''}?"
             )
     body = {"studies": studies or None, "undecided": undecided}
     done = client.post("/v1/migration/release", body, answer_s=None)
@@ -278,8 +278,9 @@ def _studies(
     title: str, count: int, studies: Sequence["FailedStudy"], *, reasons: bool = True
 ) -> Iterator[str]:
     yield f"{title}: {count_studies(count)}."
-    for each in studies:
-        yield f"  {each.study_uid} ({each.date or 'no date'})" + f": {each.reason}" * reasons
+    for study in studies:
+        reason = f": {study.reason}" if reasons else ""
+        yield f"  {study.study_uid} ({study.date or 'no date'}){reason}"
     if count > len(studies):
         yield "  `meshpacs migrate --report FILE` lists all."
 
@@ -294,7 +295,7 @@ def _copy_sentences(view: "MigrationView") -> Iterator[str]:
     listed = count_studies(view.listed)
     if view.expected_instances:
         listed += f" with {plural(view.expected_instances, 'instance')}"
-    yield f"Listed{' so far' * (view.completeness == 'unknown')}: {listed}."
+    yield f"Listed{' so far' if view.completeness == 'unknown' else ''}: {listed}."
     instances = plural(view.copied_instances, "instance")
     yield f"Copied: {count_studies(view.copied)}, {instances}, {size(view.copied_bytes)}."
     if view.waiting:
@@ -310,7 +311,8 @@ def _copy_sentences(view: "MigrationView") -> Iterator[str]:
 def _verification_sentences(view: "MigrationView") -> Iterator[str]:
     if (verified := view.verification) is None:
         return
-    studies, findings = count_studies(verified.studies), verified.findings
+    studies = count_studies(verified.studies)
+    findings = verified.findings
     if not verified.ended_us:
         yield f"Verified so far: {studies}."
     else:

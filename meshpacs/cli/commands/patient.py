@@ -44,19 +44,19 @@ def priors(study_uid: str, home: Home) -> Output:
     """
     found = Client(home).post("/v1/patients/priors", {"study_uid": study_uid}, answer_s=FIND_S)
     yield Answer(found, incomplete=found["missing"])
-    others = [each for each in found["studies"] if each["study_uid"] != study_uid]
+    others = [study for study in found["studies"] if study["study_uid"] != study_uid]
     table = Table("Match", "Date", "Study", "Patient", "Held by", "UID")
-    for each in sorted(others, key=lambda each: list(RELATIONS).index(each["relation"])):
+    for study in sorted(others, key=lambda study: list(RELATIONS).index(study["relation"])):
         table.add_row(
-            _certainty(each),
-            iso_day(each["date"]),
-            f"{each['description']} ({', '.join(each['modalities'])})".strip(),
-            _patient(each["patient"]),
-            ", ".join(each["holders"]),
-            each["study_uid"],
+            _certainty(study),
+            iso_day(study["date"]),
+            f"{study['description']} ({', '.join(study['modalities'])})".strip(),
+            _patient(study["patient"]),
+            ", ".join(study["holders"]),
+            study["study_uid"],
         )
     yield table or "No other study of this patient was found."
-    if any(each["relation"] in ("possible", "similar") for each in others):
+    if any(study["relation"] in ("possible", "similar") for study in others):
         yield f"Decide with `meshpacs patient confirm {study_uid} UID`, or reject."
     yield from prior_gaps(found)
     for name in found["missing"]:
@@ -135,7 +135,7 @@ def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
         ask("Is this one person?", *map(_patient, look["patients"]))
     linked = client.post("/v1/patients/link", body | {"confirmed": True}, answer_s=FIND_S)
     yield Answer(linked)
-    first, second = (_patient_id(each) for each in linked["patients"])
+    first, second = (_patient_id(entry) for entry in linked["patients"])
     yield f"{first} and {second} are one person."
 
 
@@ -171,9 +171,9 @@ def links(home: Home) -> Output:
     document = Client(home).get("/v1/patients/links")
     yield Answer(document)
     for decisions, sign in ((document["links"], "="), (document["rejected"], "is not")):
-        for each in decisions:
-            pair = f"{_patient_id(each['first'])} {sign} {_patient_id(each['second'])}"
-            yield f"{pair}  by {each['by']}, {day(each['at_us'])}"
+        for decision in decisions:
+            pair = f"{_patient_id(decision['first'])} {sign} {_patient_id(decision['second'])}"
+            yield f"{pair}  by {decision['by']}, {day(decision['at_us'])}"
     if not document["links"]:
         yield "No Patient IDs are linked."
 
@@ -194,14 +194,15 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
 
     if listing == (patient_id is not None):
         raise click.UsageError("Give a PATIENT_ID, or --list.")
-    client, body = Client(home), {"patient": patient_id, "off": off}
+    client = Client(home)
+    body = {"patient": patient_id, "off": off}
     yield from restore_warning(home)
     if listing:
         found = client.get("/v1/patients/opt-outs", may_take_long=True)
     else:
         found = client.post("/v1/patients/opt-out", body, answer_s=None)
-    views = [from_json(OptOutView, each) for each in found["patients"]]
-    is_open = any(each.deleted < each.studies for view in views for each in view.receipts)
+    views = [from_json(OptOutView, entry) for entry in found["patients"]]
+    is_open = any(receipt.deleted < receipt.studies for view in views for receipt in view.receipts)
     is_open |= not listing and any(view.unreachable for view in views)
     is_unknown = not listing and not any(view.studies or view.receipts for view in views)
     yield Answer(found, incomplete=not off and (is_open or is_unknown))
@@ -237,13 +238,14 @@ def consent(
     from meshpacs.node.restrictions import findings
     from meshpacs.node.restrictions.views import ConsentView, RestrictionView
 
-    if listing == (patient_id is not None) or listing + withdraw + bool(date) > 1:
+    if listing == (patient_id is not None) or [listing, withdraw, bool(date)].count(True) > 1:
         raise click.UsageError("Give a PATIENT_ID, with --date or --withdraw if needed; or --list.")
-    client, body = Client(home), {"patient": patient_id}
+    client = Client(home)
+    body = {"patient": patient_id}
     if listing:
         yield Answer(found := client.get("/v1/patients/consents", may_take_long=True))
-        for each in found["patients"]:
-            yield f"{_patient_id(each['patient'])}  {each['date']}  recorded by {each['by']}"
+        for entry in found["patients"]:
+            yield f"{_patient_id(entry['patient'])}  {entry['date']}  recorded by {entry['by']}"
         yield f"{plural(len(found['patients']), 'consent')}."
     elif withdraw:
         found = client.post("/v1/patients/consent/withdraw", body, answer_s=None)
@@ -257,7 +259,8 @@ def consent(
         found = client.post("/v1/patients/consent", body | {"date": date}, answer_s=None)
         yield Answer(found)
         view = from_json(ConsentView, found)
-        who, studies = _named(view.patient, view.patient_names), count_studies(view.studies)
+        who = _named(view.patient, view.patient_names)
+        studies = count_studies(view.studies)
         yield f"{who} consented on {found['consent']['date']}: {studies}, and all future ones."
         yield from indented(findings.consent_findings(view))
 
@@ -267,7 +270,8 @@ def _named(patient_id: object, names: tuple[str, ...]) -> str:
 
 
 def _patient(view: Json) -> str:
-    name, born = person_name(view["patient_name"]), iso_day(view["birth_date"])
+    name = person_name(view["patient_name"])
+    born = iso_day(view["birth_date"])
     studies = f", {count_studies(view['studies'])}" if "studies" in view else ""
     return f"{_patient_id(view)}: {name}, born {born or 'unknown'}{studies}"
 

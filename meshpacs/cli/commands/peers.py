@@ -80,10 +80,12 @@ def peer_lines(entries: list[Json]) -> Lines:
         "Clinic", "Verdict", "Link", "Address", "Traffic", "Clock offset", right=("Clock offset",)
     )
     for peer in entries:
-        offset_us, is_linked = peer["clock_offset_us"], peer["state"] == "linked"
+        offset_us = peer["clock_offset_us"]
+        is_linked = peer["state"] == "linked"
         words, colour = verdict_words(peer)
         since = f"\nsince {clock(peer['since_us'])}" if peer["since_us"] else ""
-        ping, seen = milliseconds(peer["round_trip_us"]), clock(peer["last_seen_us"])
+        ping = milliseconds(peer["round_trip_us"])
+        seen = clock(peer["last_seen_us"])
         listing.add_row(
             f"{peer['name']}\n{peer['node'][:8]}, {peer['role']}",
             text(words + since, colour),
@@ -115,7 +117,8 @@ def _usual_hours(entries: list[Json]) -> Lines:
         return
     listing = Table("Clinic", "Usual hours (learned; local time)", "Expected back")
     for peer in entries:
-        hours, back_us = "\n".join(peer["usual_hours"]), peer["expected_back_us"]
+        hours = "\n".join(peer["usual_hours"])
+        back_us = peer["expected_back_us"]
         listing.add_row(peer["name"], hours or "not learned", clock(back_us) if back_us else "–")
     yield ""
     yield listing
@@ -142,7 +145,8 @@ def _findings(entries: list[Json]) -> Lines:
 
 def overlay_lines(view: Json) -> Lines:
     """Yield each member's neighbours, then the components, one-sided links and problems."""
-    names, texts = {each["node"]: each["name"] for each in view["members"]}, labels("mesh")
+    names = {member["node"]: member["name"] for member in view["members"]}
+    texts = labels("mesh")
     verdicts = {peer["node"]: text(*verdict_words(peer)) for peer in view["peers"]}
 
     def listed(nodes: list[str]) -> str:
@@ -156,7 +160,8 @@ def overlay_lines(view: Json) -> Lines:
         )
     yield listing
     components = view["components"]
-    members, links = plural(sum(map(len, components)), "member"), plural(len(view["links"]), "link")
+    members = plural(sum(map(len, components)), "member")
+    links = plural(len(view["links"]), "link")
     if len(components) == 1:
         yield f"{members} with {links}."
     else:

@@ -30,12 +30,14 @@ def ping(clinic: str, home: Home) -> Output:
 
 def ping_lines(view: Json) -> Lines:
     """Yield a line for each step, then the route, and the first failure with its remedy."""
-    words, steps, finding = labels("ping"), view["steps"], view["finding"]
+    words = labels("ping")
+    steps = view["steps"]
+    finding = view["finding"]
     listing = Table(words["step"], *(words[way].format(name=view["name"]) for way in ("out", "in")))
     for both in zip(steps[::2], steps[1::2], strict=True):
         cells = (
-            text(f"{words[each['result']]} {each['detail']}".strip(), COLOURS[each["result"]])
-            for each in both
+            text(f"{words[probe['result']]} {probe['detail']}".strip(), COLOURS[probe["result"]])
+            for probe in both
         )
         listing.add_row(words[both[0]["step"]], *cells)
     yield listing

@@ -27,15 +27,17 @@ def list_waiting(home: Home) -> Output:
     document = Client(home).get("/v1/practice")
     is_waiting = any(document[key] for key in ("refused", "proposals", "refused_hosts"))
     yield Answer(document, incomplete=is_waiting)
-    for each in document["refused"]:
-        yield f"{each['name']}: refused {each['kind'] or 'message'} {_origin(each)}"
-        report = [f"{each['status']}: {each['summary']}"] if each.get("status") else []
-        yield from listed([*map(_patient, each["patients"]), *report, each["reason"]])
-    for each in document["proposals"]:
-        kind = "merge" if each["kind"] == "link" else each["kind"]
-        yield f"{each['name']}: proposed {kind} {_origin(each)}"
-        yield from listed([f"{k}: {_patient(each[k], each[f'{k}_sex'])}" for k in ("old", "new")])
-        yield from listed([f"study {uid}" for uid in each.get("study_uids", ())])
+    for message in document["refused"]:
+        yield f"{message['name']}: refused {message['kind'] or 'message'} {_origin(message)}"
+        report = [f"{message['status']}: {message['summary']}"] if message.get("status") else []
+        yield from listed([*map(_patient, message["patients"]), *report, message["reason"]])
+    for proposal in document["proposals"]:
+        kind = "merge" if proposal["kind"] == "link" else proposal["kind"]
+        yield f"{proposal['name']}: proposed {kind} {_origin(proposal)}"
+        yield from listed(
+            [f"{k}: {_patient(proposal[k], proposal[f'{k}_sex'])}" for k in ("old", "new")]
+        )
+        yield from listed([f"study {uid}" for uid in proposal.get("study_uids", ())])
     if document["proposals"]:
         yield COLLECTIONS
     for host in document["refused_hosts"]:
@@ -46,7 +48,7 @@ def list_waiting(home: Home) -> Output:
         yield f"Messages that have needed no action since the node started: {ignored}."
     if departments := document.get("departments"):
         yield "Departments (decide with `meshpacs practice department`):"
-        yield from (f"  {_department(each)}" for each in departments)
+        yield from (f"  {_department(department)}" for department in departments)
 
 
 @node_command(practice)
@@ -118,7 +120,8 @@ def confirm(name: str, home: Home) -> Output:
 @click.option("--dismiss", "dismissed", metavar="ID", help='Never send this result, or "all".')
 def results(send: str | None, dismissed: str | None, home: Home) -> Output:
     """List the results that the practice software has not received. Exits with 1 if any are due."""
-    client, path = Client(home), "/v1/practice/results"
+    client = Client(home)
+    path = "/v1/practice/results"
     if send and dismissed:
         raise click.UsageError("Use only one of --send and --dismiss.")
     if chosen := send or dismissed:
@@ -127,15 +130,19 @@ def results(send: str | None, dismissed: str | None, home: Home) -> Output:
         yield f"{'Queued' if send else 'Dismissed'} {plural(document['decided'], 'result')}."
         return
     document = client.get(path)
-    yield Answer(document, incomplete=any(e["state"] != "incomplete" for e in document["results"]))
-    for each in document["results"]:
-        state = "held for staff" if each.get("is_held") else each["state"]
-        yield f"{each['id']}: {each['channel']}, {state}, {clock(each['changed_us'])}"
-        what = f"{'report' if each['report_uid'] else 'images'} of the study {each['study_uid']}"
-        if each.get("is_withdrawal"):
-            charts = "; ".join(map(_patient, each["withdrawn_from"]))
-            what = f"withdrawal of the study {each['study_uid']} from the chart of {charts}"
-        yield from listed([*filter(None, (what, each["reason"]))])
+    yield Answer(
+        document, incomplete=any(result["state"] != "incomplete" for result in document["results"])
+    )
+    for result in document["results"]:
+        state = "held for staff" if result.get("is_held") else result["state"]
+        yield f"{result['id']}: {result['channel']}, {state}, {clock(result['changed_us'])}"
+        what = (
+            f"{'report' if result['report_uid'] else 'images'} of the study {result['study_uid']}"
+        )
+        if result.get("is_withdrawal"):
+            charts = "; ".join(map(_patient, result["withdrawn_from"]))
+            what = f"withdrawal of the study {result['study_uid']} from the chart of {charts}"
+        yield from listed([*filter(None, (what, result["reason"]))])
     if not document["results"]:
         yield "No result is waiting."
 
@@ -144,7 +151,7 @@ def _post(home: Home, path: str, names: tuple[str, ...], *, every: bool, **more:
     if every == bool(names):
         raise click.UsageError("Give either names from `meshpacs practice list`, or --all.")
     client = Client(home)
-    chosen = names or [each["name"] for each in client.get("/v1/practice")["refused"]]
+    chosen = names or [message["name"] for message in client.get("/v1/practice")["refused"]]
     return client.post(path, {"names": chosen, **more}, answer_s=None)
 
 

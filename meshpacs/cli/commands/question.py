@@ -52,10 +52,11 @@ def list_questions(home: Home, offset: int) -> Output:
     document = Client(home).get(f"/v1/questions?offset={offset}")
     yield Answer(document)
     table = Table("ID", "Sent", "Clinic", "Patient", "State")
-    for each in document["questions"]:
-        names = dict.fromkeys(person_name(study["patient_name"]) for study in each["studies"])
-        patient, sent = "; ".join(filter(None, names)), clock(each["sent_us"])
-        table.add_row(each["id"][:ID_SHOWN], sent, _clinic(each), patient, _state(each))
+    for entry in document["questions"]:
+        names = dict.fromkeys(person_name(study["patient_name"]) for study in entry["studies"])
+        patient = "; ".join(filter(None, names))
+        sent = clock(entry["sent_us"])
+        table.add_row(entry["id"][:ID_SHOWN], sent, _clinic(entry), patient, _state(entry))
     yield table or "There are no questions."
     if (shown := offset + len(table)) < document["total"]:
         yield f"More: `meshpacs question list --offset {shown}`."
@@ -103,16 +104,21 @@ def _clinic(view: Json) -> str:
 
 
 def _state(view: Json) -> str:
-    return f"{view['state']}{', urgent' * view['urgent']}{', new' * view['is_new']}"
+    urgent = ", urgent" if view["urgent"] else ""
+    new = ", new" if view["is_new"] else ""
+    return f"{view['state']}{urgent}{new}"
 
 
 def _lines(view: Json) -> Lines:
     yield f"Question {view['id'][:ID_SHOWN]} {_clinic(view)}: {_state(view)}"
-    for each in view["studies"]:
-        yield f"Study {each['study_uid']} {person_name(each['patient_name'])} {each['description']}"
-    for each in (view | {"at_us": view["sent_us"], "reports": ()}, *view["answers"]):
-        yield f"{each['user']}, {clock(each['at_us'])}:"
-        yield from (f"  {line}" for line in each["text"].splitlines())
-        yield from listed([f"Report {uid}: see `meshpacs report show`." for uid in each["reports"]])
+    for study in view["studies"]:
+        patient = person_name(study["patient_name"])
+        yield f"Study {study['study_uid']} {patient} {study['description']}"
+    for message in (view | {"at_us": view["sent_us"], "reports": ()}, *view["answers"]):
+        yield f"{message['user']}, {clock(message['at_us'])}:"
+        yield from (f"  {line}" for line in message["text"].splitlines())
+        yield from listed(
+            [f"Report {uid}: see `meshpacs report show`." for uid in message["reports"]]
+        )
     if view["problem"] or view["is_fetching"]:
         yield view["problem"] or "The images are being fetched."

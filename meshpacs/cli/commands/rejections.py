@@ -30,7 +30,8 @@ def rejections(home: Home, **decisions: str | None) -> Output:
     given = [{"decision": name, "note_uid": uid} for name, uid in decisions.items() if uid]
     if len(given) > 1:
         raise click.UsageError("Use only one of --accept, --dismiss and --withdraw.")
-    client, path = Client(home), "/v1/rejections"
+    client = Client(home)
+    path = "/v1/rejections"
     document = client.post(path, given[0], answer_s=None) if given else client.get(path)
     notes = document["rejections"]
     waiting = any(note["state"] == "waiting" for note in notes)
@@ -46,7 +47,8 @@ def rejections(home: Home, **decisions: str | None) -> Output:
 
 def _lines(note: Json) -> Lines:
     yield f"Note {note['note_uid']}: {note['state']}"
-    images, hidden = plural(note["instances"], "image"), f"{note['hidden']} hidden"
+    images = plural(note["instances"], "image")
+    hidden = f"{note['hidden']} hidden"
     if note["state"] == "withdrawn":
         hidden = "no longer hidden by it"
         if note["hidden"]:

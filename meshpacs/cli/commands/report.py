@@ -20,20 +20,21 @@ def report() -> None:
     """Show and sign the reports of a study."""
 
 
-def _heading(each: Json) -> str:
+def _heading(view: Json) -> str:
     words = labels("reports")
-    kinds = ["addendum"] if each["is_addendum"] else []
-    if not kinds or each["status"] in ("preliminary", "withdrawn"):
-        kinds.append(each["status"])
-    author = each["signer"]
-    if each.get("is_program_result"):  # 0.5.0 lacks the key
-        kinds, author = ["program_result"], each["program"]
-    by = filter(None, (author, each["clinic"], each["signed_us"] and clock(each["signed_us"])))
+    kinds = ["addendum"] if view["is_addendum"] else []
+    if not kinds or view["status"] in ("preliminary", "withdrawn"):
+        kinds.append(view["status"])
+    author = view["signer"]
+    if view.get("is_program_result"):  # 0.5.0 lacks the key
+        kinds = ["program_result"]
+        author = view["program"]
+    by = filter(None, (author, view["clinic"], view["signed_us"] and clock(view["signed_us"])))
     line = f"{' · '.join(words[kind] for kind in kinds)}: {', '.join(by)}."
-    if each["is_replaced"]:
-        line += " " + words["is_withdrawn" if each["is_withdrawn"] else "replaced"]
-    if each["waits_for"]:
-        line += " " + words[each["refusal"] or "waits"].format(clinic=each["waits_for"])
+    if view["is_replaced"]:
+        line += " " + words["is_withdrawn" if view["is_withdrawn"] else "replaced"]
+    if view["waits_for"]:
+        line += " " + words[view["refusal"] or "waits"].format(clinic=view["waits_for"])
     return line
 
 
@@ -43,9 +44,9 @@ def show(study_uid: str, home: Home) -> Output:
     """Show the reports and addenda of a study, even one of another clinic."""
     document = Client(home).post("/v1/reports", {"study_uid": study_uid})
     yield Answer(document)
-    for each in document["reports"]:
-        yield _heading(each)
-        text = "A PDF document. Open it on the web page." if each["is_pdf"] else each["text"]
+    for entry in document["reports"]:
+        yield _heading(entry)
+        text = "A PDF document. Open it on the web page." if entry["is_pdf"] else entry["text"]
         yield from (f"    {line}" for line in text.splitlines())
     if not document["reports"]:
         yield "No clinic that answers has a report of this study."
@@ -72,7 +73,7 @@ def sign(study_uid: str, file: Path, user: str, images: tuple[str, ...], home: H
     """
     body = {"study_uid": study_uid, "text": read_text(file), "user": user}
     document = Client(home).post(
-        "/v1/reports/sign", {**body, "key_images": [(e, 0) for e in images]}
+        "/v1/reports/sign", {**body, "key_images": [(image, 0) for image in images]}
     )
     yield Answer(document)
     yield _heading(document)
@@ -83,12 +84,12 @@ def list_(home: Home) -> Output:
     """List drafts, and signed reports that the study's owner has not stored yet."""
     document = Client(home).get("/v1/reports/open")
     yield Answer(document)
-    for each in document["drafts"]:
-        yield f"Draft: {each['user']}, {clock(each['saved_us'])}."
-        yield f"    study {each['study_uid']}, ID {each['id']}"
-    for each in document["undelivered"]:
-        yield _heading(each)
-        yield f"    study {each['study_uid']}, ID {each['uid']}"
+    for draft in document["drafts"]:
+        yield f"Draft: {draft['user']}, {clock(draft['saved_us'])}."
+        yield f"    study {draft['study_uid']}, ID {draft['id']}"
+    for entry in document["undelivered"]:
+        yield _heading(entry)
+        yield f"    study {entry['study_uid']}, ID {entry['uid']}"
     if not any(document.values()):
         yield "There are no drafts, and all signed reports are in their studies."
 

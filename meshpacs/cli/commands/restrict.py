@@ -74,7 +74,7 @@ def restrict(patient: str | None, *, off: bool, list_all: bool, home: Home) -> O
         patients = client.get("/v1/restrictions")["patients"]
     else:
         patients = [client.post("/v1/restrict", {"patient": patient, "off": off}, answer_s=FIND_S)]
-    views = [from_json(RestrictionView, each) for each in patients]
+    views = [from_json(RestrictionView, patient) for patient in patients]
     is_open = any(view.is_open for view in views)
     yield Answer({"patients": patients} if list_all else patients[0], incomplete=is_open)
     for view in views:

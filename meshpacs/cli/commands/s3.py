@@ -119,7 +119,8 @@ def _credential(variable: str, name: str, *, shown: bool = False) -> str:
 
 def _follow(client: Client) -> Json:
     """Wait until the images have moved, or transfers keep failing."""
-    worked_s, text = time.monotonic(), "connecting"
+    worked_s = time.monotonic()
+    text = "connecting"
     advice = "`meshpacs s3 status` shows the progress."
     with (
         if_interrupted(lambda: f"The node continues ({text}). {advice}"),

@@ -118,18 +118,19 @@ def list_day(date: str | None, home: Home) -> Output:
     yield Answer(found)
     heads = ("Time", "Patient", "Patient ID", "Modality", "Step", "Accession", "Status", "Images")
     table = Table(*heads, "Priors")
-    for each in found["examinations"]:
-        time, state = each["time"], each["state"].lower()
+    for examination in found["examinations"]:
+        time = examination["time"]
+        state = examination["state"].lower()
         table.add_row(
             time and f"{time[:2]}:{time[2:4]:0<2}",
-            person_name(each["patient_name"]),
-            each["patient_id"],
-            each["modality"],
-            each["description"],
-            each["accession"],
-            state if each["has_entry"] else f"{state}, no entry",
-            "; ".join(_images(step) for step in each["performed"] if step["listed"]),
-            _priors(each),
+            person_name(examination["patient_name"]),
+            examination["patient_id"],
+            examination["modality"],
+            examination["description"],
+            examination["accession"],
+            state if examination["has_entry"] else f"{state}, no entry",
+            "; ".join(_images(step) for step in examination["performed"] if step["listed"]),
+            _priors(examination),
         )
     yield table or "Nothing is scheduled for this day."
     yield from _warnings(found["examinations"])
@@ -142,14 +143,18 @@ def list_day(date: str | None, home: Home) -> Output:
 
 def _warnings(examinations: list[dict[str, Any]]) -> Output:
     words = labels("scheduled")
-    for each in examinations:
-        found = each.get("warnings") or {}  # a running node may be older than the command
+    for examination in examinations:
+        found = examination.get("warnings") or {}  # a running node may be older than the command
         parts = [
-            words[f"warning_{found[e].lower()}"] for e in ("priority", "pregnancy") if found.get(e)
+            words[f"warning_{found[key].lower()}"]
+            for key in ("priority", "pregnancy")
+            if found.get(key)
         ]
-        parts += (f"{words[e]} {found[e]}" for e in ("alerts", "allergies") if found.get(e))
+        parts += (f"{words[key]} {found[key]}" for key in ("alerts", "allergies") if found.get(key))
         if parts:
-            yield warning(f"{each['accession'] or each['patient_id']}: {' · '.join(parts)}")
+            yield warning(
+                f"{examination['accession'] or examination['patient_id']}: {' · '.join(parts)}"
+            )
 
 
 def _images(step: dict[str, Any]) -> str:
@@ -163,9 +168,10 @@ def _images(step: dict[str, Any]) -> str:
 
 def _priors(examination: dict[str, Any]) -> str:
     timeline = examination.get("timeline")
-    counts = Counter(each["relation"] for each in timeline["studies"]) if timeline else Counter()
-    parts = [plural(counts["same"], "prior")] * bool(counts["same"])
-    parts += [f"{counts['possible']} possible"] * bool(counts["possible"])
+    counts = Counter(study["relation"] for study in timeline["studies"]) if timeline else Counter()
+    parts = [plural(counts["same"], "prior")] if counts["same"] else []
+    if counts["possible"]:
+        parts.append(f"{counts['possible']} possible")
     parts += filter(None, [_prefetched(examination.get("priors"))])
     if timeline and timeline["withholding"]:
         parts.append(f"perhaps more at {', '.join(timeline['withholding'])}")
@@ -179,12 +185,12 @@ def _possible_priors(examinations: list[dict[str, Any]]) -> Lines:
     """
     from meshpacs.common.patient_id import PatientId
 
-    timelines = [(each, each["timeline"]) for each in examinations if each.get("timeline")]
+    timelines = [(entry, entry["timeline"]) for entry in examinations if entry.get("timeline")]
     table = Table(
         "For", "Possibly the same patient", "Born", "Patient ID", "Study", "Held by", "UID"
     )
     for examination, timeline in timelines:
-        for prior in (each for each in timeline["studies"] if each["relation"] == "possible"):
+        for prior in (study for study in timeline["studies"] if study["relation"] == "possible"):
             patient = prior["patient"]
             table.add_row(
                 person_name(examination["patient_name"]),
@@ -205,7 +211,7 @@ def _possible_priors(examinations: list[dict[str, Any]]) -> Lines:
 def _prefetched(priors: dict[str, Any] | None) -> str:
     if priors is None or priors["searching"]:
         return "" if priors is None else "searching"
-    parts = [f"{priors['here']} of {len(priors['studies'])} here"] * bool(priors["studies"])
+    parts = [f"{priors['here']} of {len(priors['studies'])} here"] if priors["studies"] else []
     texts = {"coming": "{} coming", "no_space": "no space for {}", "failed": "{} not fetched yet"}
     parts += [text.format(priors[key]) for key, text in texts.items() if priors[key]]
     if priors["silent"]:

@@ -30,12 +30,13 @@ def list_shares(home: Home) -> Output:
     document = Client(home).get("/v1/shares")
     yield Answer(document)
     listing = Table("Link", "Study", "By", "Until", "State", "Opened")
-    for each in document["shares"]:
-        opened = plural(len(each["opened_us"]), "time")
-        if each["opened_us"]:
-            opened += f", last {clock(each['opened_us'][-1])}"
-        until, state = clock(each["until_us"]), STATES[each["state"]]
-        listing.add_row(each["id"], each["study_uid"], each["by"], until, state, opened)
+    for entry in document["shares"]:
+        opened = plural(len(entry["opened_us"]), "time")
+        if entry["opened_us"]:
+            opened += f", last {clock(entry['opened_us'][-1])}"
+        until = clock(entry["until_us"])
+        state = STATES[entry["state"]]
+        listing.add_row(entry["id"], entry["study_uid"], entry["by"], until, state, opened)
     yield listing or "This clinic shares nothing."
 
 

@@ -57,12 +57,15 @@ def status_lines(view: Json) -> Lines:
 
 def problem_lines(view: Json) -> Lines:
     """Yield the health level, then each problem with its remedy."""
-    level, risks = view["level"], view.get("risks", ())
+    level = view["level"]
+    risks = view.get("risks", ())
     state = f"is {level}"
     if level == "degraded" and _has_only_closed_clinics(view):
-        level, state = "fine", "works; not all clinics are open"
+        level = "fine"
+        state = "works; not all clinics are open"
     if level == "fine" and risks:
-        level, state = "degraded", "works, but its studies are at risk"
+        level = "degraded"
+        state = "works, but its studies are at risk"
     elif level == "fine" and view.get("uncopied"):
         state = "works, but not all studies have their copies yet"
     yield Line(f"{view['name']} {state}", f"bold {LEVEL_COLOURS[level]}")
@@ -75,8 +78,10 @@ def problem_lines(view: Json) -> Lines:
 def _has_only_closed_clinics(view: Json) -> bool:
     """Whether each problem is a clinic that is closed as usual, for which nobody has to act."""
     members = view.get("members", ())
-    closed = {each["finding"]["what"] for each in members if each["verdict"] == "closed"}
-    return all(each["what"] in closed for each in view["troubles"] if each["level"] != "fine")
+    closed = {member["finding"]["what"] for member in members if member["verdict"] == "closed"}
+    return all(
+        problem["what"] in closed for problem in view["troubles"] if problem["level"] != "fine"
+    )
 
 
 def _details(view: Json) -> Iterator[tuple[str, str]]:
@@ -87,7 +92,7 @@ def _details(view: Json) -> Iterator[tuple[str, str]]:
     yield "members", f"{roster['members']} with this one; connected with {view['neighbours']}"
     for verdict, words in labels("verdicts").items():
         if names := [
-            each["name"] for each in view.get("members", ()) if each["verdict"] == verdict
+            member["name"] for member in view.get("members", ()) if member["verdict"] == verdict
         ]:
             yield "", f"{words}: {', '.join(names)}"
     for reach in view["reach"]:
@@ -152,7 +157,8 @@ def _archive_details(archive: Json) -> Iterator[tuple[str, str]]:
         size(archive["bytes"]),
     )
     yield "archive", ", ".join(counts)
-    free, kept = size(archive["disk_free_bytes"]), size(archive["disk_keep_free_bytes"])
+    free = size(archive["disk_free_bytes"])
+    kept = size(archive["disk_keep_free_bytes"])
     disk = f"{archive['disk']}, {free} free, of which {kept} are kept for the node itself"
     if sync_us := archive["disk_sync_p95_us"]:
         disk += f"; most writes are durable within {milliseconds(sync_us)}"
@@ -183,7 +189,8 @@ def _text_index(index: Json, studies: int) -> str:
 
 def _commitment_details(commitments: Json) -> Iterator[tuple[str, str]]:
     """Yield the requests for storage commitment that are not reported yet."""
-    waiting, given_up = commitments["open"], commitments["given_up"]
+    waiting = commitments["open"]
+    given_up = commitments["given_up"]
     if waiting or given_up:
         yield "commitment", f"{plural(waiting, 'report')} to be sent, {given_up} given up"
     for request in commitments["transactions"]:

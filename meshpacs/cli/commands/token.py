@@ -37,7 +37,7 @@ def add(name: str, role: str, days: int | None, *, if_missing: bool, home: Home)
     """
     from meshpacs.web.tokens import TokenRole, add_token, read_tokens
 
-    known = next((each for each in read_tokens(home.tokens_file) if each.name == name), None)
+    known = next((entry for entry in read_tokens(home.tokens_file) if entry.name == name), None)
     if if_missing and known:
         which = "an expired token" if known.has_expired else "a token"
         yield warning(f"{name} already has {which}, as {known.role}. Nothing has changed.")
@@ -55,12 +55,12 @@ def list_(home: Home) -> Output:
 
     tokens = read_tokens(home.tokens_file)
     keys = ("name", "role", "created_us", "expires_us")
-    yield Answer({"tokens": [{key: getattr(each, key) for key in keys} for each in tokens]})
+    yield Answer({"tokens": [{key: getattr(entry, key) for key in keys} for entry in tokens]})
     listing = Table("API client", "Role", "Since", "Expires")
-    for each in tokens:
-        expires = day(each.expires_us) if each.expires_us else "never"
-        expires += " (expired)" if each.has_expired else ""
-        listing.add_row(each.name, each.role, day(each.created_us), expires)
+    for entry in tokens:
+        expires = day(entry.expires_us) if entry.expires_us else "never"
+        expires += " (expired)" if entry.has_expired else ""
+        listing.add_row(entry.name, entry.role, day(entry.created_us), expires)
     yield listing or "No API client has a token. Make one with `meshpacs token add NAME`."
 
 

@@ -42,7 +42,8 @@ def _path_lines(members: list[Json]) -> Lines:
     names = {member["node"]: member["name"] for member in members}
     listing = Table("Clinic", "Answer", "Came from", "Hops", "Time", right=("Hops", "Time"))
     for member in members:
-        parent, is_reached = member["parent"], member["status"] != "unreachable"
+        parent = member["parent"]
+        is_reached = member["status"] != "unreachable"
         listing.add_row(
             member["name"],
             text(member["status"], "green" if member["status"] == "answered" else "red"),
@@ -76,7 +77,8 @@ def _trace_lines(entries: list[Json]) -> Lines:
                 text(_names(step["unreached"]), "yellow"),
                 text(duplicates, "dim"),
             )
-            first_cells, duplicates = ("", "", ""), ""
+            first_cells = ("", "", "")
+            duplicates = ""
     yield listing
 
 

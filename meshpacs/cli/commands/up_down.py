@@ -107,7 +107,8 @@ def down(home: Home) -> Output:
 
     It accepts no more images, and other clinics get up to 15 seconds to copy the newest studies.
     """
-    pid, uncopied = None, 0
+    pid = None
+    uncopied = 0
     try:
         client = Client(home)
         pid = (home.running() or {}).get("pid")
@@ -115,7 +116,8 @@ def down(home: Home) -> Output:
     except NodeNotRunning:
         stopped = False
     else:
-        stopped, uncopied = True, stopping.get("uncopied", 0)
+        stopped = True
+        uncopied = stopping.get("uncopied", 0)
         _wait_for_end(home, pid)
     yield Answer({"stopped": stopped, "pid": pid if stopped else None, "uncopied": uncopied})
     yield "Stopped." if stopped else f"No node is running in {home.folder}."
@@ -145,7 +147,8 @@ def restart_node(home: Home) -> None:
         LocalFault: no node is running, or it could not use the changed settings.
         Unavailable: it has not come back.
     """
-    boot, deadline = Client(home).post("/v1/restart")["boot"], time.monotonic() + RESTART_S
+    boot = Client(home).post("/v1/restart")["boot"]
+    deadline = time.monotonic() + RESTART_S
     while time.monotonic() < deadline:
         time.sleep(POLL_S)
         if "http" not in (home.running() or {}):

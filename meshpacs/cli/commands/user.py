@@ -88,18 +88,19 @@ def list_(home: Home) -> Output:
 
     keys = ("name", "role", "created_us", "signs_as")
     users = [
-        {key: getattr(each, key) for key in keys} | {"second_factor": _factor_state(home, each)}
-        for each in read_users(home.users_file)
+        {key: getattr(account, key) for key in keys}
+        | {"second_factor": _factor_state(home, account)}
+        for account in read_users(home.users_file)
     ]
     yield Answer({"users": users})
     listing = Table("User", "Role", "Since", "Second factor", "Signs as")
-    for each in users:
+    for account in users:
         listing.add_row(
-            each["name"],
-            each["role"],
-            day(each["created_us"]),
-            each["second_factor"],
-            each["signs_as"],
+            account["name"],
+            account["role"],
+            day(account["created_us"]),
+            account["second_factor"],
+            account["signs_as"],
         )
     yield listing or "Nobody can sign in. Add a user with `meshpacs user add NAME`."
 
@@ -190,11 +191,14 @@ def filter_(
         if removing == bool(values):
             raise click.UsageError("Give either KEY=VALUE or --remove.")
         keep_filters(home.filters_file, name, title, None if removing else filters_in(values))
-    kept = {each: asdict(value) for each, value in kept_filters(home.filters_file, name).items()}
+    kept = {title: asdict(value) for title, value in kept_filters(home.filters_file, name).items()}
     yield Answer({"filters": kept})
     listing = Table("Filter", "Values")
-    for each, fields in kept.items():
-        here, ours = fields.pop("here"), fields.pop("ours")
+    for filter_name, fields in kept.items():
+        here = fields.pop("here")
+        ours = fields.pop("ours")
         keys = {"where": "ours" if ours else here and "here", **fields}
-        listing.add_row(each, " ".join(f"{key}={value}" for key, value in keys.items() if value))
+        listing.add_row(
+            filter_name, " ".join(f"{key}={value}" for key, value in keys.items() if value)
+        )
     yield listing or f"{name} has no saved filters."

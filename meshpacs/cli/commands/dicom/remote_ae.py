@@ -69,7 +69,8 @@ def find_remote_ae(typed: TypedAe, home: Home) -> "AeEndpoint":
 
     click.get_current_context().with_resource(errors_only())
     ae, called, calling, use_tls = typed
-    title, prefer = ae, ""
+    title = ae
+    prefer = ""
     before, at, address = ae.rpartition("@")
     listed = [
         entry
@@ -77,10 +78,13 @@ def find_remote_ae(typed: TypedAe, home: Home) -> "AeEndpoint":
         if entry.title == ae and entry.port
     ]
     if at:
-        title, (host, port) = before, parse_address(address)
+        title = before
+        host, port = parse_address(address)
     elif len(listed) == 1:
         (entry,) = listed
-        host, port, prefer = entry.host, entry.port, entry.prefer
+        host = entry.host
+        port = entry.port
+        prefer = entry.prefer
         use_tls = use_tls or entry.tls
     elif listed:
         raise LocalFault(

@@ -247,6 +247,7 @@ def _trusted_answer(entries: Iterable[tuple[str, Sequence["Certificate"]]]) -> O
 
 def _trusted_lines(trusted: list[Json]) -> Lines:
     for entry in trusted:
-        subject, until = entry["subject"], clock(entry["until_us"])
+        subject = entry["subject"]
+        until = clock(entry["until_us"])
         yield f"  {entry['name']}: {subject}, until {until}"
         yield f"    SHA-256 {entry['sha256']}"
