@@ -10,7 +10,8 @@ from meshpacs.common.text_files import decoded, read_bytes
 PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
 
 UNKNOWN_AUTHORITY = 2, 18, 19, 20, 21
-NOT_YET_VALID, EXPIRED = 9, 10
+NOT_YET_VALID = 9
+EXPIRED = 10
 OTHER_HOST = 62, 64
 """OpenSSL's X509_V_ERR codes."""
 

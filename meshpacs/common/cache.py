@@ -84,7 +84,8 @@ class Cache(Generic[V]):
     def _remove_outdated(self) -> None:
         if (stamp := self.stamp()) != self._stamped:
             self._values.clear()
-            self._stamped, self._weight = stamp, 0
+            self._stamped = stamp
+            self._weight = 0
         while self._values and self._is_old(next(iter(self._values.values()))):
             self._remove_first()
 

@@ -116,10 +116,10 @@ _SPELLINGS = {
 }
 """Further headings of the columns. All are compared by their letters and digits alone."""
 
-_HEADINGS = {plain_heading(each): each for each in COLUMNS} | {
-    plain_heading(prefix + each): prefix + name
+_HEADINGS = {plain_heading(column): column for column in COLUMNS} | {
+    plain_heading(prefix + spelling): prefix + name
     for name, spellings in _SPELLINGS.items()
-    for each in spellings.split()
+    for spelling in spellings.split()
     for prefix in ("", "other_")
 }
 
@@ -147,9 +147,9 @@ def find_tables(paths: Iterable[Path]) -> list[Path]:
             )
         folders |= dict.fromkeys((path, *path.parents[: DEPTH + 1]))
         with suppress(OSError):
-            folders |= dict.fromkeys(each.parent for each in path.glob("*/README.txt"))
+            folders |= dict.fromkeys(readme.parent for readme in path.glob("*/README.txt"))
     found = [folder / FILE for folder in folders if _rows_written(_readme(folder)) is not None]
-    for table in (each for each in found if not each.exists()):
+    for table in (table for table in found if not table.exists()):
         raise LocalFault(
             f"{table} is missing. It has the patients' restrictions and opt-outs.",
             "Finish the export, or copy that file. To import without it, remove README.txt there.",
@@ -169,7 +169,7 @@ def is_decision_table(file: Path) -> bool:
     if file.name in ("README.txt", "contents.csv", "left-out.csv") and is_in_export(file):
         return False
     cells = _first_cells(file)
-    columns = {_HEADINGS.get(each) for each in cells} & {"decision", "patient_id", "study_uid"}
+    columns = {_HEADINGS.get(cell) for cell in cells} & {"decision", "patient_id", "study_uid"}
     kinds = [re.sub("[^a-z]", "", kind) for kind in Kind]
     if "impliedissuers" in cells or ("decision" in columns and not set(kinds).isdisjoint(cells)):
         return True
@@ -178,7 +178,7 @@ def is_decision_table(file: Path) -> bool:
     if cells[0] in words:
         return True
     cutoff = SIMILAR if is_likely or "decision" in columns else 1
-    return bool(columns) and any(get_close_matches(each, cells, 1, cutoff) for each in words)
+    return bool(columns) and any(get_close_matches(word, cells, 1, cutoff) for word in words)
 
 
 def is_in_export(file: Path) -> bool:
@@ -203,7 +203,7 @@ def _first_cells(file: Path) -> list[str]:
     if _BINARY.match(start):
         return [""]
     text = start.replace(b"\0", b"").decode("latin-1").lower()  # it may be in UTF-16
-    return [re.sub("[^a-z]", "", each) for each in re.split(r"[,;|\x01-\x1f]", text)]
+    return [re.sub("[^a-z]", "", cell) for cell in re.split(r"[,;|\x01-\x1f]", text)]
 
 
 def possible_originals(number: str) -> Iterator[str]:
@@ -213,7 +213,7 @@ def possible_originals(number: str) -> Iterator[str]:
     """
     if found := re.fullmatch(r"(\d+)[.,](\d+)", number):
         forms = product(_ZEROS, [found[1]], ".,", [found[2]], _ZEROS)
-        yield from (each for each in map("".join, forms) if each != number)
+        yield from (form for form in map("".join, forms) if form != number)
     if re.fullmatch(r"\d{1,3}([.,'\u2019\s]\d{3})+", number):
         yield (number := re.sub(r"\D", "", number))
     if number.isdecimal():
@@ -267,10 +267,11 @@ def check_patients(file: Path, rows: Mapping[int, Decision]) -> None:
     exported: dict[str, set[str]] = {}
     with suppress(LocalFault):  # a user's own table has no such list beside it
         contents = read_table(file.with_name("contents.csv"), ["study_uid"], errors="replace")
-        study, patient = contents.column("study_uid"), contents.column("patient_id")
-        for each in contents.rows:
-            number = _APOSTROPHES.sub("", each.cells[patient])
-            exported.setdefault(each.cells[study], set()).add(number)
+        study = contents.column("study_uid")
+        patient = contents.column("patient_id")
+        for entry in contents.rows:
+            number = _APOSTROPHES.sub("", entry.cells[patient])
+            exported.setdefault(entry.cells[study], set()).add(number)
     for line, row in rows.items():
         if row.decision in OF_PAIRS:  # they name the patients as these were at the decision
             continue
@@ -289,15 +290,16 @@ def read_decisions(file: Path) -> dict[int, Decision]:
     Raises:
         LocalFault: the table or one of its rows cannot be read.
     """
-    table, found = read_table(file, ["decision", "decisions", "entscheidung"]), {}
-    names = [_HEADINGS.get(plain_heading(each), "") for each in table.headings]
+    table = read_table(file, ["decision", "decisions", "entscheidung"])
+    found = {}
+    names = [_HEADINGS.get(plain_heading(heading), "") for heading in table.headings]
     for name in filter(None, names):
         if (count := names.count(name)) > 1:
             raise not_one_column(file, name, count)
     places = [at for at, name in enumerate(names) if name.endswith("patient_id")]
     numbers = (row.cells[at] for row in table.rows for at in places)
-    long = {each for each in numbers if each.isdecimal() and each[SPREADSHEET_DIGITS:]}
-    rounded = set() if any(each[SPREADSHEET_DIGITS:].strip("0") for each in long) else long
+    long = {number for number in numbers if number.isdecimal() and number[SPREADSHEET_DIGITS:]}
+    rounded = set() if any(number[SPREADSHEET_DIGITS:].strip("0") for number in long) else long
     for row in table.rows:
         cells = {name: cell for name, cell in zip(names, row.cells, strict=True) if name}
         values = {name: _plain_cell(cell) for name, cell in cells.items()}

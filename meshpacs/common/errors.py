@@ -49,7 +49,7 @@ class MeshError(Exception):
 
     def format(self, **values: object) -> Self:
         """Fill the templates that this error was made with, and return the error."""
-        self.args = self.what, self.mend = tuple(phrase(each, **values) for each in self.args)
+        self.args = self.what, self.mend = tuple(phrase(text, **values) for text in self.args)
         return self
 
     def __str__(self) -> str:

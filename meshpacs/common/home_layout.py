@@ -338,12 +338,13 @@ class HomeLayout:
         return [path for row in stores for path in self.folder.glob(f"{row.name}*.damaged")]
 
 
-HOME_FILES = tuple(each for each in vars(HomeLayout).values() if isinstance(each, HomeFile))
+HOME_FILES = tuple(value for value in vars(HomeLayout).values() if isinstance(value, HomeFile))
 
 
 def home_file(name: str) -> HomeFile | None:
     """Find a file's row by its path in the home. None means that a user has put it there."""
-    for each in HOME_FILES:
-        if fnmatchcase(name, each.name + "*" * each.name.endswith("/")):
-            return each
+    for file in HOME_FILES:
+        pattern = f"{file.name}*" if file.name.endswith("/") else file.name
+        if fnmatchcase(name, pattern):
+            return file
     return None

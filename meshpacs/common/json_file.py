@@ -34,7 +34,8 @@ class JsonFile(Generic[T]):
         again".
         """
         self.path = path
-        self._type, self._again = document, again
+        self._type = document
+        self._again = again
         self._if_damaged = _IF_DAMAGED.get(path.name, FAILS)
         self._lock = Lock()
         self._was_damaged = False
@@ -97,7 +98,8 @@ class WatchedFile(Generic[T]):
 
     def __init__(self, file: Path, read: Callable[[Path], T], unusable: T) -> None:
         """While `read` fails, the value is `unusable`."""
-        self._file, self._read = file, read
+        self._file = file
+        self._read = read
         self._watch = FileWatch(lambda: [file])
         self._now = self._unusable = unusable
         self.fault: MeshError | None = None
@@ -107,7 +109,8 @@ class WatchedFile(Generic[T]):
     def now(self) -> T:
         if self._watch.has_changed:
             self._watch.note_reading()
-            self._now, self.fault = self._unusable, None
+            self._now = self._unusable
+            self.fault = None
             try:
                 self._now = self._read(self._file)
             except MeshError as error:

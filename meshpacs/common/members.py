@@ -174,7 +174,9 @@ class MemberList:
 
     def change(self, members: Mapping[NodeId, Member], head: Digest) -> None:
         """Replace the members after a change of the roster."""
-        self.members, self.head, self._answerers = members, head, None
+        self.members = members
+        self.head = head
+        self._answerers = None
 
     @property
     def answerer_count(self) -> int:
@@ -201,7 +203,8 @@ class MemberList:
 
     def carries(self, node: NodeId) -> bool:
         """Whether queries are accepted over a link between this node and `node`."""
-        own, other = self.members.get(self.node), self.members.get(node)
+        own = self.members.get(self.node)
+        other = self.members.get(node)
         return own is not None and own.carries and other is not None and other.carries
 
 

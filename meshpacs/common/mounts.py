@@ -39,9 +39,10 @@ def network_type(path: Path) -> str:
     if path.drive.startswith("\\\\"):  # Windows resolves a mapped drive to its share
         return "SMB"
     kind = ""
-    for point, each in _table(MOUNTED):  # a later mount hides the earlier ones at and below it
+    # A later mount hides the earlier ones at and below it.
+    for point, mount_type in _table(MOUNTED):
         if path.is_relative_to(point) and not (kind and point == point.parent):
-            kind = each
+            kind = mount_type
     return NETWORK_TYPES.get(kind.removeprefix("fuse."), "")
 
 
@@ -60,7 +61,8 @@ def network_fault(folder: Path) -> LocalFault | None:
 
 def absent_mount(path: Path) -> Path | None:
     """The mount point above a path that `/etc/fstab` lists, and that is not mounted now."""
-    path, mounted = Path(os.path.realpath(path)), dict(_table(MOUNTED))
+    path = Path(os.path.realpath(path))
+    mounted = dict(_table(MOUNTED))
     for point, _ in _table(PLANNED) if mounted else ():
         if point != point.parent and path.is_relative_to(point) and point not in mounted:
             return point

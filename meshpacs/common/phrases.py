@@ -37,7 +37,9 @@ class Phrase(StrEnum):
 
 def _made(text: str, template: str, values: dict[str, str]) -> Phrase:
     made = str.__new__(Phrase, text)
-    made._value_, made.template, made.values = text, template, values
+    made._value_ = text
+    made.template = template
+    made.values = values
     return made
 
 

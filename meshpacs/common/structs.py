@@ -83,7 +83,7 @@ def field_values(value: object) -> dict[str, Any] | None:
     if isinstance(value, Struct) and not isinstance(value, Component):
         return asdict(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {each.name: getattr(value, each.name) for each in dataclasses.fields(value)}
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     return None
 
 
@@ -101,5 +101,5 @@ def marked_fields(cls: type, mark: str) -> frozenset[str]:
 def _without_secrets(value: Struct) -> str:
     cls: type = type(value)
     secret = marked_fields(cls, SECRET)
-    shown = (f"{name}={each!r}" for name, each in asdict(value).items() if name not in secret)
+    shown = (f"{name}={item!r}" for name, item in asdict(value).items() if name not in secret)
     return f"{cls.__name__}({', '.join(shown)})"

@@ -62,7 +62,7 @@ class TableFile(Frozen):
             LocalFault: there is none, or there are two.
         """
         plain = list(map(plain_heading, self.headings))
-        name = next((each for each in names if plain_heading(each) in plain), names[0])
+        name = next((name for name in names if plain_heading(name) in plain), names[0])
         if (found := plain.count(plain_heading(name))) != 1:
             raise not_one_column(self.file, name, found)
         return plain.index(plain_heading(name))
@@ -82,7 +82,8 @@ def read_table(
     above, delimiter = _find_headings(text, ids, file)
     records = islice(_records(text, delimiter, file), above, None)
     table = TableFile(file, next(records)[1], [], [], is_guessed)
-    width, column = len(table.headings), table.column(*ids)
+    width = len(table.headings)
+    column = table.column(*ids)
     for line, cells in records:
         cells.extend([""] * (width - len(cells)))
         if not any(cells) or _is_repeated(cells, table.headings):
@@ -92,7 +93,7 @@ def read_table(
         elif _has_rows(cells, delimiter, column):
             raise at_line(file, line, _open_quote())
         elif any(cells[width:]):
-            number = next(at for at, each in enumerate(cells, 1) if each and at > width)
+            number = next(at for at, cell in enumerate(cells, 1) if cell and at > width)
             raise at_line(file, line, no_heading(number))
         else:
             table.rows.append(Row(line, cells[:width]))
@@ -144,7 +145,7 @@ def _has_rows(cells: Sequence[str], delimiter: str, column: int) -> bool:
     """
     rows = [line.split(delimiter) for line in delimiter.join(cells).split("\n")]
     ids = (row[column].strip() for row in rows if len(row) > max(column, 1))
-    return len(rows) > 1 and sum(bool(_ID.fullmatch(each)) for each in ids) > 1
+    return len(rows) > 1 and sum(bool(_ID.fullmatch(text)) for text in ids) > 1
 
 
 def _open_quote() -> LocalFault:
@@ -156,13 +157,13 @@ def _open_quote() -> LocalFault:
 def _decode(raw: bytes, file: Path, encoding: str, errors: str) -> tuple[str, bool]:
     unicode = encoding_of(raw, str(file))
     # Western Excel saves "CSV" in Windows-1252.
-    guesses = ["cp1252"] * (unicode == "utf-8-sig" and not raw.startswith(b"\xef\xbb\xbf"))
-    for each in [encoding] if encoding else [unicode, *guesses]:
+    guesses = ["cp1252"] if unicode == "utf-8-sig" and not raw.startswith(b"\xef\xbb\xbf") else []
+    for candidate in [encoding] if encoding else [unicode, *guesses]:
         try:
-            text = raw.decode(each, errors)
+            text = raw.decode(candidate, errors)
         except (UnicodeError, LookupError):
             continue
-        return text.lstrip("\ufeff").rstrip("\x1a"), each != (encoding or unicode)
+        return text.lstrip("\ufeff").rstrip("\x1a"), candidate != (encoding or unicode)
     raise LocalFault(
         "{file} cannot be read as {encoding}.",
         "Save it as CSV in UTF-8, or name its encoding, as in --encoding cp1251.",
@@ -192,11 +193,12 @@ def _records(
     An unclosed quotation mark is an error if `strict` is set; otherwise it swallows all further
     records.
     """
-    lines, line = io.StringIO(text, newline=None), 1
+    lines = io.StringIO(text, newline=None)
+    line = 1
     reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=True, strict=strict)
     try:
         for cells in reader:
-            yield line, [each.strip() for each in cells]
+            yield line, [cell.strip() for cell in cells]
             line = reader.line_num + 1
     except csv.Error as error:
         if strict:
@@ -214,4 +216,5 @@ def csv_text(rows: Iterable[Sequence[str]], delimiter: str) -> str:
 
 def as_text(cell: str) -> str:
     """A cell with the apostrophes that keep a spreadsheet from interpreting it."""
-    return "'" * bool(_NOT_TEXT.fullmatch(cell)) + _INNER_FORMULA.sub("'", cell)
+    prefix = "'" if _NOT_TEXT.fullmatch(cell) else ""
+    return prefix + _INNER_FORMULA.sub("'", cell)

@@ -8,7 +8,7 @@ QUOTES = "\"'`“”„‘’‚«»"
 
 def visible(text: str) -> str:
     """A text without control characters, byte-order marks, soft hyphens and undecodable bytes."""
-    return "".join(e for e in text if unicodedata.category(e) not in ("Cc", "Cf", "Cs"))
+    return "".join(char for char in text if unicodedata.category(char) not in ("Cc", "Cf", "Cs"))
 
 
 def plain_key(text: str) -> str:
@@ -19,4 +19,6 @@ def plain_key(text: str) -> str:
     if re.fullmatch(r"[\w-]*", text, re.ASCII):  # as a program sends it with each request
         return text
     letters = "".join(visible(text).split()).strip(QUOTES)
-    return "".join("-" if e == "−" or unicodedata.category(e) == "Pd" else e for e in letters)
+    return "".join(
+        "-" if char == "−" or unicodedata.category(char) == "Pd" else char for char in letters
+    )

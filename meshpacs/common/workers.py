@@ -67,7 +67,9 @@ def fault_of(error: BaseException) -> MeshError:
         cause = error.strerror or type(error).__name__  # without the name of a file
         return Unavailable("The operating system reports: {cause}.").format(cause=cause)
     frames = extract_tb(error.__traceback__)
-    own = [each for each in frames if Path(each.filename).is_relative_to(Path(__file__).parents[1])]
+    own = [
+        frame for frame in frames if Path(frame.filename).is_relative_to(Path(__file__).parents[1])
+    ]
     place = f"{Path(own[-1].filename).name}:{own[-1].lineno}" if own else "?"
     return Bug(
         "There is an error in meshpacs: {kind} at {place}.",
@@ -134,10 +136,15 @@ class Worker:
             fatal: faults that `run` raises, which ends whatever has started it.
         """
         self.name = name
-        self._step, self._prepare, self._on_stop = step, prepare, on_stop
-        self._pause_s, self._delay_s, self._stop_s = pause_s, delay_s, stop_s
+        self._step = step
+        self._prepare = prepare
+        self._on_stop = on_stop
+        self._pause_s = pause_s
+        self._delay_s = delay_s
+        self._stop_s = stop_s
         self._retry_s = retry_s or (min(pause_s, RETRY_S[0]), RETRY_S[1])
-        self._own_event, self._fatal = own_event, fatal
+        self._own_event = own_event
+        self._fatal = fatal
         self._nursery: trio.Nursery | None = None
         self._woken = trio.Event()
         self._stepped = trio.Event()
@@ -198,7 +205,8 @@ class Worker:
                     await self._attempt(self._on_stop)
 
     async def _repeat(self) -> None:
-        pause_s, (retry_s, longest_s) = self._delay_s, self._retry_s
+        pause_s = self._delay_s
+        retry_s, longest_s = self._retry_s
         while True:
             least_s = trio.current_time() + min(pause_s, LEAST_PAUSE_S)
             with trio.move_on_after(pause_s):
@@ -206,7 +214,9 @@ class Worker:
             if self._failing:
                 await trio.sleep_until(least_s)
             # Replaced before the step, so that whoever comes during it gets another one.
-            stepped, self._stepped, self._woken = self._stepped, trio.Event(), trio.Event()
+            stepped = self._stepped
+            self._stepped = trio.Event()
+            self._woken = trio.Event()
             result = await self._attempt(self._step_once)
             stepped.set()
             if result is RETRY:
@@ -223,7 +233,8 @@ class Worker:
 
     async def _attempt(self, work: Callable[..., Awaitable[object]], *arguments: object) -> object:
         """Return the result of `work`; after an error, note the fault and return `RETRY`."""
-        began_s, result = trio.current_time(), RETRY
+        began_s = trio.current_time()
+        result = RETRY
         if failing := self._failing.get(work):
             failing.retried_s = began_s
         try:
@@ -242,10 +253,12 @@ class Worker:
 
     def lasting_faults(self) -> Iterator[MeshError]:
         """The faults that keep occurring, unless the feature reports them itself."""
-        for each in self._failing.values():
-            lasts = each.count >= FAILURES and trio.current_time() < each.retried_s + RECOVERED_S
-            if lasts and (isinstance(each.fault, Bug) or not self._own_event):
-                yield each.fault
+        for failure in self._failing.values():
+            lasts = (
+                failure.count >= FAILURES and trio.current_time() < failure.retried_s + RECOVERED_S
+            )
+            if lasts and (isinstance(failure.fault, Bug) or not self._own_event):
+                yield failure.fault
 
 
 class Workers:
