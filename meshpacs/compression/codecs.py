@@ -20,8 +20,11 @@ Buffer = bytes | bytearray | memoryview
 LEVEL = 3
 """The zstd level. Measured with CT: 3 to 12 % smaller than with level 1."""
 
-SAMPLES, SAMPLE_BYTES = 8, 4 * KIB
-"""Number and size of the samples of a chunk by which its codec is chosen."""
+SAMPLES = 8
+"""Number of the samples of a chunk by which its codec is chosen."""
+
+SAMPLE_BYTES = 4 * KIB
+"""Size of each sample of a chunk."""
 
 LARGEST_SHARE = 15 / 16
 """Data that compress to more than this share of their size count as compressed already."""
@@ -105,6 +108,7 @@ def decompress(codec: int, data: Buffer, size_bytes: int, dictionary: bytes = b"
         raise Undecodable
     if codec == Codec.ZSTD:
         return plain
-    chunk, half = bytearray(size_bytes), (size_bytes + 1) // 2
+    chunk = bytearray(size_bytes)
+    half = (size_bytes + 1) // 2
     chunk[0::2], chunk[1::2] = plain[:half], plain[half:]
     return chunk

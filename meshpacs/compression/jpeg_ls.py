@@ -21,7 +21,8 @@ from meshpacs.transcoding.gdcm_plugin import encapsulated
 HEAD = struct.Struct(">IHHBBIB")
 """The `Layout`, the length of the scan, and the codec of the other bytes, which follow the scan."""
 
-PIXEL_DATA, PIXEL_HEADER_BYTES = b"\xe0\x7f\x10\x00", 12
+PIXEL_DATA = b"\xe0\x7f\x10\x00"
+PIXEL_HEADER_BYTES = 12
 
 SAMPLE_VALUES = 32 * 1024
 """The number of values, from the chunk's middle, by which the layout is estimated.
@@ -77,7 +78,8 @@ def decode(data: bytes, size_bytes: int) -> bytes:
     if len(data) < HEAD.size:
         raise Undecodable
     *fields, scan_bytes, codec = HEAD.unpack_from(data)
-    layout, after = Layout(*fields), HEAD.size + scan_bytes
+    layout = Layout(*fields)
+    after = HEAD.size + scan_bytes
     if not (_is_valid(layout) and layout.end <= size_bytes and scan_bytes and after <= len(data)):
         raise Undecodable
     image_bytes = layout.end - layout.start
@@ -128,7 +130,8 @@ def _middle(chunk: bytes, start: int, width: int) -> NDArray[Any]:
 
 def _bits(values: NDArray[Any], distance: int) -> float:
     """Estimate the bits per value if each is predicted from the one `distance` before it."""
-    errors = (values[distance::7] - values[:-distance:7]).astype(np.float32)  # a seventh is enough
+    # Every seventh value is enough for an estimate.
+    errors = (values[distance::7] - values[:-distance:7]).astype(np.float32)
     return float(np.log2(1 + 2 * np.abs(errors)).mean())
 
 
@@ -162,7 +165,8 @@ def _planes(layout: Layout, scan: bytes) -> bytes:
 
 
 def _describe(image: Any, layout: Layout, syntax: int) -> None:
-    bits, grey = 8 * layout.value_bytes, gdcm.PhotometricInterpretation.MONOCHROME2
+    bits = 8 * layout.value_bytes
+    grey = gdcm.PhotometricInterpretation.MONOCHROME2
     image.SetNumberOfDimensions(2)
     image.SetDimensions((layout.columns, layout.rows * layout.samples, 1))
     image.SetPhotometricInterpretation(gdcm.PhotometricInterpretation(grey))

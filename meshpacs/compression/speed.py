@@ -18,7 +18,8 @@ class Speed:
         """`assumed_bytes_s` applies until the first sample; 0 stands for unknown."""
         self.bytes_s = assumed_bytes_s
         self._samples: deque[int] = deque(maxlen=SAMPLES)
-        self._bytes, self._took_s = 0, 0.0
+        self._bytes = 0
+        self._took_s = 0.0
 
     def add(self, size_bytes: int, took_s: float) -> None:
         """Add a sample: `size_bytes` took `took_s`."""
@@ -28,4 +29,5 @@ class Speed:
             took_s = max(self._took_s, self._bytes / FASTEST_BYTES_S)
             self._samples.append(max(1, round(self._bytes / took_s)))
             self.bytes_s = median_low(self._samples)
-            self._bytes, self._took_s = 0, 0.0
+            self._bytes = 0
+            self._took_s = 0.0
