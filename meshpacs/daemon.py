@@ -119,7 +119,8 @@ async def serve(
     """
     _raise_file_limit()
     share_arenas()
-    process, previous = process or Process(), None
+    process = process or Process()
+    previous = None
     while True:
         process.is_ready = False
         try:
@@ -129,9 +130,11 @@ async def serve(
             fault = only_fault(error)
             if fault is None or previous is None or process.is_ready:
                 raise
-            config, previous = _reverted(previous, fault), None
+            config = _reverted(previous, fault)
+            previous = None
         else:
-            config, previous = config.for_restart(), config
+            previous = config
+            config = config.for_restart()
         gc.unfreeze()  # so that the next `collect_seldom` frees this node
 
 
@@ -189,7 +192,8 @@ async def _serve_once(
                 run_migrations, node, node.migration, parts.registry, credentials, WebSource
             )
             web = await servers.start(_serve_web, node, page, credentials, stopping, process.web)
-            process.web, process.is_ready = {config.started_with.web_listen: web}, True
+            process.web = {config.started_with.web_listen: web}
+            process.is_ready = True
             await watchers.start(node.practice_software.run, _page_address(node, web))
             await watchers.start(node.forwarding.run, _page_address(node, web))
             collect_seldom()
@@ -215,7 +219,8 @@ async def _clean_stop(node: WholeNode) -> AsyncIterator[None]:
 
 async def _start_dicom_parts(node: WholeNode, watchers: trio.Nursery) -> _DicomParts:
     """Read the TLS keys and the AE registry, and start their workers and the process's."""
-    home, config = node.context.home, node.context.config
+    home = node.context.home
+    config = node.context.config
     tls_keys = tls_key_store.CredentialsWatcher(home)
     await tls_keys.refresh()
 
@@ -244,7 +249,8 @@ async def _start_dicom_parts(node: WholeNode, watchers: trio.Nursery) -> _DicomP
 
 def _http_apps(node: WholeNode, parts: _DicomParts, sessions: Sessions) -> tuple[ASGIApp, ASGIApp]:
     """Create two ASGI apps: the page with DICOMweb, and the admin API."""
-    home, config = node.context.home, node.context.config.config
+    home = node.context.home
+    config = node.context.config.config
     callers = _web_callers(node, sessions)
     sharing = Sharing(node, callers)
     page = web_app(
@@ -268,7 +274,8 @@ def _http_apps(node: WholeNode, parts: _DicomParts, sessions: Sessions) -> tuple
 
 def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -> DicomServer:
     """Make the DICOM server, add the health checks, and start the prefetch for its worklist."""
-    home, config = node.context.home, node.context.config
+    home = node.context.home
+    config = node.context.config
     worklist = Worklist.of(home, config.config)
     node.additions.orders.in_worklist_folder = partial(scheduled_studies, worklist)
     add_check = partial(node.context.checks.add, Report.BOTH, in_thread=True)
@@ -309,12 +316,14 @@ async def _wait_for_stop(node: WholeNode) -> StopLimit:
 def _page_address(node: WholeNode, web: str) -> str:
     """The address to use in links to the page served at `web`. An HTTPS address is preferred."""
     pages = page_addresses(web, node.context.config.started_with.web_public_url)
-    return next((each for each in pages if each.startswith("https:")), "".join(pages[:1]))
+    return next((page for page in pages if page.startswith("https:")), "".join(pages[:1]))
 
 
 def _web_callers(node: WholeNode, sessions: Sessions) -> Callers:
-    home, config = node.context.home, node.context.config
-    tokens, users = TokenFile(home.tokens_file), UserFile(home.users_file)
+    home = node.context.home
+    config = node.context.config
+    tokens = TokenFile(home.tokens_file)
+    users = UserFile(home.users_file)
     node.context.checks.add(Report.HEALTH, tokens.problems, users.problems)
     callers = Callers(tokens, users, node.node, lambda: config.config, node.audit)
     callers.sessions = sessions
@@ -343,7 +352,8 @@ async def _serve_web(
     Raises:
         LocalFault: the address cannot be used, or it needs TLS and there is no usable key.
     """
-    home, config = node.context.home, node.context.config.config
+    home = node.context.home
+    config = node.context.config.config
     address = config.web_listen
     if not address:
         task_status.started("")
@@ -398,7 +408,8 @@ def _report_ready(
     They are written to `running.json`, to standard output and to the log.
     """
     node.context.requests.started.set()
-    home, mesh = node.context.home, list(node.context.listening)
+    home = node.context.home
+    mesh = list(node.context.listening)
     facts = {
         "node": node.node.hex(),
         "name": node.context.config.config.name,
@@ -413,7 +424,7 @@ def _report_ready(
     line = f"ready {json.dumps({'pid': os.getpid(), 'home': str(home.folder), **facts})}"
     if sys.stdout.isatty():
         line = _ready_in_words(node.context.config.config, web, dicom, dicom_tls)
-        line += "".join(f"\n  HL7       {each}" for bound in hl7.values() for each in bound)
+        line += "".join(f"\n  HL7       {address}" for bound in hl7.values() for address in bound)
     with suppress(OSError):  # at a restart, whoever has read the first line may be gone
         print(line, flush=True)
     log.info("ready", mesh=mesh, http=http, web=web, dicom=list(dicom), dicom_tls=list(dicom_tls))
@@ -429,8 +440,8 @@ def _ready_in_words(
     """
     lines = [f"ready - {config.name} is running. Ctrl-C stops it."]
     lines += [f"  web page  {url}" for url in page_addresses(web, config.web_public_url)]
-    lines += [f"  DICOM     {config.ae_titles[0]} at {each}" for each in dicom]
-    lines += [f"  DICOM     {config.ae_titles[0]} at {each}, with TLS" for each in dicom_tls]
+    lines += [f"  DICOM     {config.ae_titles[0]} at {address}" for address in dicom]
+    lines += [f"  DICOM     {config.ae_titles[0]} at {address}, with TLS" for address in dicom_tls]
     return "\n".join(lines)
 
 
