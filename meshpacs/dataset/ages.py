@@ -19,10 +19,13 @@ def age_at(birth_date: str, study_date: str) -> str:
     The unit is years; below two years it is months, and in the first month days. The result is
     empty if a date is invalid or a placeholder.
     """
-    born, day = day_in(birth_date), day_in(study_date)
+    born = day_in(birth_date)
+    day = day_in(study_date)
     if born is None or day is None or not UNKNOWN_DATE < born <= day or day.year - born.year > 130:
         return ""
-    months = (day.year - born.year) * 12 + day.month - born.month - (day.day < born.day)
+    months = (day.year - born.year) * 12 + day.month - born.month
+    if day.day < born.day:  # the last month is not complete
+        months -= 1
     if months >= 24:
         return f"{months // 12:03}Y"
     return f"{months:03}M" if months else f"{(day - born).days:03}D"

@@ -278,7 +278,7 @@ TIME_OF_DATE: Mapping[int, int] = {
 _BY_TAG: Mapping[int, Attribute] = {a.tag: a for a in ATTRIBUTES}
 _BY_KEYWORD: Mapping[str, Attribute] = {a.keyword: a for a in ATTRIBUTES}
 _ALL: tuple[Attribute | Element, ...] = (*ITEM_ELEMENTS, *ATTRIBUTES)
-_ELEMENTS: Mapping[int, Attribute | Element] = {e.tag: e for e in _ALL}
+_ELEMENTS: Mapping[int, Attribute | Element] = {attribute.tag: attribute for attribute in _ALL}
 
 
 def attribute_by_tag(tag: int) -> Attribute | None:

@@ -153,7 +153,8 @@ class Charset(Frozen):
 
     def _extended(self, raw: bytes, resets: frozenset[int]) -> str:
         pieces: list[str] = []
-        codec, lead = self.first, b""
+        codec = self.first
+        lead = b""
         start = at = 0
 
         def flush(end: int) -> None:
@@ -167,7 +168,7 @@ class Charset(Frozen):
             byte = raw[at]
             if byte == ESCAPE:
                 flush(at)
-                escape = next((e for e in ESCAPES if raw.startswith(e, at + 1)), b"")
+                escape = next((escape for escape in ESCAPES if raw.startswith(escape, at + 1)), b"")
                 codec, lead = ESCAPES.get(escape, (self.first, b""))
                 at += 1 + len(escape)
                 start = at
@@ -180,7 +181,8 @@ class Charset(Frozen):
                 # A space among characters of two bytes is mostly padding and ends no set.
                 flush(at)
                 if byte in resets:
-                    codec, lead = self.first, b""
+                    codec = self.first
+                    lead = b""
                 pieces.append(chr(byte))
                 at += 1
                 start = at
@@ -201,7 +203,8 @@ def charset(terms: Sequence[str], default: str) -> Charset:
 @lru_cache(maxsize=64)
 def _charset(terms: tuple[str, ...], default: str) -> Charset:
     codecs = [codec_of(term) for term in terms] or ["ascii"]
-    alone = [codec for codec in codecs if codec in STANDALONE_CODECS]  # wherever it stands
+    # A character set without code extensions wins, wherever it is in the list.
+    alone = [codec for codec in codecs if codec in STANDALONE_CODECS]
     first = (alone or codecs)[0] or "ascii"
     # Some devices declare a set for escape sequences and write it without them.
     if any(_number_of(term) in JAPANESE_ESCAPES for term in terms):

@@ -51,7 +51,9 @@ LONG_VRS = frozenset(b"OB OD OF OL OV OW SQ SV UC UN UR UT UV".split())
 SHORT_VRS = frozenset(vr.encode("ascii") for vr in KNOWN) - LONG_VRS
 """VRs with a 16-bit length in explicit VR. All VRs are in `LONG_VRS` or here."""
 
-ITEM, ITEM_END, SEQUENCE_END = 0xFFFE_E000, 0xFFFE_E00D, 0xFFFE_E0DD
+ITEM = 0xFFFE_E000
+ITEM_END = 0xFFFE_E00D
+SEQUENCE_END = 0xFFFE_E0DD
 UNDEFINED = 0xFFFF_FFFF
 """The length of a sequence or an item that ends with a delimiter."""
 
@@ -311,7 +313,8 @@ class _Reader:
             )
         items: list[Record] = []
         defined = head.length != UNDEFINED
-        at, stop = head.start, head.start + head.length if defined else end
+        at = head.start
+        stop = head.start + head.length if defined else end
         while at < stop:
             inner = self._header(at, stop)
             at = inner.start

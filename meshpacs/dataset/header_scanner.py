@@ -151,9 +151,13 @@ class HeaderScanner(Mutable):
         limit = len(chunk)
         if position.end is not None:
             limit = min(limit, start + position.end - self.window.at)
-        explicit, order, wanted = position.explicit, position.order, position.wanted
+        explicit = position.explicit
+        order = position.order
+        wanted = position.wanted
         unpack = (_EXPLICIT if explicit else _IMPLICIT)[order].unpack_from
-        at, count, kept = start, 0, 0
+        at = start
+        count = 0
+        kept = 0
         vr = b"UN"
         while at + 12 <= limit:
             value = at + 8
@@ -179,7 +183,8 @@ class HeaderScanner(Mutable):
             if want is not None:
                 if not isinstance(want, str) or length > limits.MAX_ATTRIBUTE_BYTES:
                     break
-                actual, value_order = vr.decode("ascii"), order
+                actual = vr.decode("ascii")
+                value_order = order
                 if actual not in encoding.KNOWN:
                     actual = want
                     value_order = "<" if explicit and vr == b"UN" else order
@@ -352,7 +357,8 @@ class HeaderScanner(Mutable):
         self._count(length)
         actual = vr.decode("ascii") if vr is not None else want
         if actual not in encoding.KNOWN:
-            actual, order = want, "<" if actual == "UN" else position.order
+            order = "<" if actual == "UN" else position.order
+            actual = want
         else:
             order = position.order
         position.record[tag] = encoding.texts(actual, raw, order, position.charset)
@@ -365,7 +371,8 @@ class HeaderScanner(Mutable):
         items: list[Record] | None = None
         inside: Wanted = {}
         if want is not None and not isinstance(want, str):
-            inside, items = want, []
+            inside = want
+            items = []
             self._sequences.append((position.record, tag, items))
         order = position.order
         if self.window.peek(4) == ITEM_HEAD:

@@ -59,10 +59,10 @@ def numbers_in(values: Iterable[str]) -> tuple[float, ...] | None:
     """The numbers of a DS or IS attribute; None if one is not understood, or empty among others."""
     if all(map(_PLAIN.fullmatch, values := [*values])):
         return tuple(map(float, values))
-    texts = [standard_form("DS", each) for each in separated("DS", values)]
+    texts = [standard_form("DS", text) for text in separated("DS", values)]
     if texts in ([], [""]):
         return ()
-    return tuple(float(each) for each in texts if each) if all(texts) else None
+    return tuple(float(text) for text in texts if text) if all(texts) else None
 
 
 def integer_in(text: str) -> int | None:
@@ -96,7 +96,8 @@ def _date(text: str) -> str | None:
         day, month = int(found[1]), int(found[3])
         if month > 12:
             day, month = month, day
-        elif found[2] != "." and month != day <= 12:  # only points always follow the day
+        # 01/02 is ambiguous; only a date with points always begins with the day.
+        elif found[2] != "." and month != day <= 12:
             return None
         text = f"{found[4]}{month:02}{day:02}"
     return text if text.isdecimal() and parse_da(text) else None
@@ -123,7 +124,8 @@ def _date_time(text: str) -> str | None:
         return ""
     if not (found := _DATE_TIME.fullmatch(text)):
         return None
-    day, time = _date(found[1]), _time(found[2]) if found[2] else ""
+    day = _date(found[1])
+    time = _time(found[2]) if found[2] else ""
     zone = (found[3] or "").replace("Z", "+0000").replace(":", "")
     return day + time + zone if day and time is not None and parse_dt(day + time + zone) else None
 
