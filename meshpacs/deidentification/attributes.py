@@ -104,9 +104,12 @@ class Cleaner:
     def inspect(self, source: Attributes) -> None:
         """Only find `words.found` and the losses, which is faster than cleaning."""
         # Each instance must report its own words and losses.
-        shared, self._repeated, self._is_inspecting = self._repeated, {}, True
+        shared = self._repeated
+        self._repeated = {}
+        self._is_inspecting = True
         self.clean(source)
-        self._repeated, self._is_inspecting = shared, False
+        self._repeated = shared
+        self._is_inspecting = False
 
     def clean(self, source: Attributes, parent: int = 0) -> dict[int, bytes]:
         """The new elements of a data set or item, in explicit VR little endian.
@@ -115,7 +118,8 @@ class Cleaner:
         """
         new = self.vendor.clean(source, self.clean, self.dates.shifted) if source.listed else {}
         encode = self._element if self._is_inspecting and not parent else self._repeated_element
-        remove, empty = Action.REMOVE, Action.EMPTY  # each access to an enum is a call
+        remove = Action.REMOVE  # each access to an enum is a call
+        empty = Action.EMPTY
         required = rules.REQUIRED_IN.get(parent, frozenset())
         if not parent and any(tag in source for tag in rules.OF_ANIMALS):
             required = rules.REQUIRED_FOR_ANIMALS
@@ -170,10 +174,10 @@ class Cleaner:
         new |= {tag: dummy for tag, dummy in texts(**dummies).items() if tag in new}
         tag = TAG["MeasuredValueSequence"]
         measured = (item[tag].items or []) if tag in new else [item]
-        limits = ["0" if is_birth else _exceeded_age(each, is_age=is_age) for each in measured]
+        limits = ["0" if is_birth else _exceeded_age(item, is_age=is_age) for item in measured]
         if not any(limits):
             return
-        cleaned = [self.clean(each, tag) for each in measured] if tag in new else [new]
+        cleaned = [self.clean(item, tag) for item in measured] if tag in new else [new]
         for elements, limit in zip(cleaned, limits, strict=True):
             if limit and TAG["NumericValue"] in elements:
                 elements.update(texts(NumericValue=limit))
@@ -189,7 +193,8 @@ class Cleaner:
         key = tag, value.vr, bytes(value.raw)
         if (encoded := self._repeated.get(key)) is None:
             encoded = self._element(item, tag, value, action)
-            needs_utf_8 = value.vr in TEXTS and not encoded[8:].isascii()  # noted each time
+            # Such a value is not cached, since each instance must note that it needs UTF-8.
+            needs_utf_8 = value.vr in TEXTS and not encoded[8:].isascii()
             if not needs_utf_8 and len(self._repeated) < CACHED_CLEANED_VALUES:
                 self._repeated[key] = encoded
         return encoded
@@ -217,7 +222,9 @@ class Cleaner:
             elif text:
                 parts = [text] if vr in encoding.UNDIVIDED else separated(vr, text.split("\\"))
                 parts = [part.strip(encoding.PADDING) for part in parts]
-                cleaned = [self._text(source, tag, vr, e) for e in self._without_birth(vr, parts)]
+                cleaned = [
+                    self._text(source, tag, vr, part) for part in self._without_birth(vr, parts)
+                ]
                 if tag in rules.KEYS and cleaned != parts:
                     cleaned = [self._key(vr, text, cleaned[0])]
                 text = "\\".join(cleaned)
@@ -243,10 +250,10 @@ class Cleaner:
 
     def _in_binary(self, tag: int, vr: str, text: str) -> bytes:
         """The element of binary numbers that a device has written as text."""
-        texts = (self._standard(tag, "DS", each) for each in separated("DS", text.split("\\")))
+        texts = (self._standard(tag, "DS", part) for part in separated("DS", text.split("\\")))
         try:
-            numbers = [float(each) if vr[0] == "F" else int(each) for each in texts if text]
-            return element(tag, vr, b"".join(struct.pack(BINARY[vr], each) for each in numbers))
+            numbers = [float(part) if vr[0] == "F" else int(part) for part in texts if text]
+            return element(tag, vr, b"".join(struct.pack(BINARY[vr], number) for number in numbers))
         except (ValueError, OverflowError, struct.error):
             return b""
 
@@ -262,7 +269,8 @@ class Cleaner:
         if form.partition(".")[0] in self._birth_digits:
             return ""
         # Regular numbers come here only if staff have typed them.
-        is_repaired, own = vr in _REGULAR or (vr == "TM" and form != text), self.vendor.own
+        is_repaired = vr in _REGULAR or (vr == "TM" and form != text)
+        own = self.vendor.own
         if (
             form
             and is_repaired
@@ -342,10 +350,11 @@ def _exceeded_age(measured: Attributes, *, is_age: bool) -> str:
     """If a measurement exceeds `OLDEST` years, return that limit in its unit; else empty."""
     unit, _ = _code_in(measured, "MeasurementUnitsCodeSequence")
     in_a_year = rules.UNITS_IN_A_YEAR.get(unit, int(is_age and unit not in {"h", "min", "%"}))
-    limit, value = int(OLDEST * in_a_year), measured.get(TAG["NumericValue"])
+    limit = int(OLDEST * in_a_year)
+    value = measured.get(TAG["NumericValue"])
     text = _as_text(value) if value and value.vr in BINARY else measured.text("NumericValue")
-    numbers = (standard_form("DS", each) for each in separated("DS", text.split("\\")))
-    is_over = limit and any(each and float(each) > limit for each in numbers)
+    numbers = (standard_form("DS", part) for part in separated("DS", text.split("\\")))
+    is_over = limit and any(number and float(number) > limit for number in numbers)
     return str(limit) if is_over else ""
 
 

@@ -34,7 +34,8 @@ class PatientDates:
 
     def __init__(self, days_back: int, birth_date: str, study_date: str, age: str) -> None:
         self._shift = timedelta(days_back)
-        self.born, self._study = day_in(birth_date), day_in(study_date)
+        self.born = day_in(birth_date)
+        self._study = day_in(study_date)
         derived = age_at(birth_date, study_date)
         age = standard_form("AS", age) or ""
         is_stated = age and (int(age[:-1]) or not derived)  # 000Y means unknown

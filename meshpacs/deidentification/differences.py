@@ -23,7 +23,8 @@ _EQUAL_VRS = frozenset({"DS", "IS", "TM", "US or SS", *encoding.NUMBERS})
 
 def is_explained(tag: int, old: Value, charset: Charset, new: bytes) -> bool:
     """Whether the profile explains what has become of a value. `new` is its element, or empty."""
-    vr, new_vr = vr_of(tag), new[4:6]
+    vr = vr_of(tag)
+    new_vr = new[4:6]
     raw = new[12 if new_vr in encoding.LONG_VRS else 8 :]
     if (vr in _REMOVED_VRS and tag not in _KEPT_OF_THOSE) or (raw and raw == old.raw):
         return True
@@ -31,7 +32,8 @@ def is_explained(tag: int, old: Value, charset: Charset, new: bytes) -> bool:
         return not (old.is_compressed or any(old.raw))
     is_one_text = vr in encoding.CHARACTER_SET_VRS and b"\\" not in bytes(old.raw)
     if is_one_text and old.vr == vr and raw.strip(b" \0\\"):
-        return True  # it has not vanished
+        # For a single text, it is enough that it has not become empty.
+        return True
     before = _values(vr, old.vr, bytes(old.raw), charset)
     after = _values(vr, vr if new_vr == b"UN" else new_vr.decode(), raw, charset) if raw else []
     if vr == "DS" and b"," in bytes(old.raw) and not _has_enough(tag, after):
@@ -51,7 +53,7 @@ def _values(vr: str, written_vr: str, raw: bytes, charset: Charset) -> list[str 
     read_as = vr if vr in irregular_values.VRS else "DS" if vr in _EQUAL_VRS else ""
     if not read_as:
         return [*filter(None, texts)]
-    forms = ((each, irregular_values.standard_form(read_as, each)) for each in texts)
+    forms = ((text, irregular_values.standard_form(read_as, text)) for text in texts)
     return [
         text if form is None else float(form) if read_as in ("DS", "IS") else form
         for text, form in forms

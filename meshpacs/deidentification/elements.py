@@ -91,9 +91,11 @@ def read_attributes(data: bytes | bytearray, syntax: str, default_codec: str) ->
 def _read(
     reader: ElementReader, elements: Iterator[Element], outer: Attributes, codec: str
 ) -> Attributes:
-    found, plain = Attributes(outer.charset, outer.blocks), Kind.VALUE
+    found = Attributes(outer.charset, outer.blocks)
+    plain = Kind.VALUE
     for element in elements:
-        tag, raw = element.tag, element.value
+        tag = element.tag
+        raw = element.value
         if tag & 0x1_0000:
             _read_private(reader, element, found, codec)
             continue
@@ -127,7 +129,9 @@ def _items(reader: ElementReader, element: Element, outer: Attributes, codec: st
 
 def _read_private(reader: ElementReader, element: Element, found: Attributes, codec: str) -> None:
     """Add a creator or a listed attribute to `found`, and skip any other private element."""
-    tag, raw, found.has_private = element.tag, element.value, True
+    tag = element.tag
+    raw = element.value
+    found.has_private = True
     block = found.blocks.get(tag & 0xFFFF_0000 | tag >> 8 & 0xFF)
     if 0x10 <= tag & 0xFFFF <= 0xFF:
         creator = str(raw, "latin_1").strip(encoding.PADDING)
@@ -153,7 +157,8 @@ def _read_private(reader: ElementReader, element: Element, found: Attributes, co
 
 def element(tag: int, vr: str, raw: bytes | memoryview) -> bytes:
     """An encoded element. A value that is too long for its VR becomes UN (PS3.5 6.2.2)."""
-    raw, written = encoding.padded(vr, bytes(raw)), vr.encode()
+    raw = encoding.padded(vr, bytes(raw))
+    written = vr.encode()
     if len(raw) > encoding.MAX_SHORT_VALUE_BYTES and written not in encoding.LONG_VRS:
         written = b"UN"
     return encoding.element_header(tag, len(raw), written) + raw
@@ -174,6 +179,6 @@ def code(value: str, scheme: str, meaning: str) -> dict[int, bytes]:
 
 def sequence(tag: int, items: list[dict[int, bytes]]) -> bytes:
     """An encoded sequence."""
-    encoded = (b"".join(item[each] for each in sorted(item)) for item in items)
-    body = b"".join(encoding.element_header(encoding.ITEM, len(each)) + each for each in encoded)
+    encoded = (b"".join(item[tag] for tag in sorted(item)) for item in items)
+    body = b"".join(encoding.element_header(encoding.ITEM, len(item)) + item for item in encoded)
     return encoding.element_header(tag, len(body), b"SQ") + body

@@ -40,7 +40,8 @@ class Folders:
     """The originals, the folder for their de-identified copies, and the review."""
 
     def __init__(self, source: Path, target: Path, review: Path, workers: Workers) -> None:
-        self._source, self._target = source.resolve(), target.resolve()
+        self._source = source.resolve()
+        self._target = target.resolve()
         self._base = self._source if self._source.is_dir() else self._source.parent
         self._workers = workers
         self.review = Review(review.resolve(), workers)
@@ -54,7 +55,9 @@ class Folders:
         Raises:
             LocalFault: the copies could be mixed with originals, or with what identifies them.
         """
-        source, target, folder = self._source, self._target, self.review.file.parent
+        source = self._source
+        target = self._target
+        folder = self.review.file.parent
         if target.is_relative_to(source) or source.is_relative_to(target):
             raise LocalFault(f"{source} and {target} overlap.", "Choose a separate folder as OUT.")
         for private in (folder, key_file):
@@ -99,7 +102,8 @@ class Folders:
         stamps = await trio.to_thread.run_sync(lambda: dict(self._stamps()))
         if not stamps:
             raise LocalFault(f"{self._source} has no files.", "Name a folder with DICOM files.")
-        self.review.done, self.review.total = 0, len(stamps)
+        self.review.done = 0
+        self.review.total = len(stamps)
         await self.review.do(_forget_series_without_people)
         await self.review.inspect(SCOPE, stamps, self._read)
         await self.review.find_text()
@@ -154,17 +158,20 @@ class Folders:
 
     async def write(self) -> Written:
         """Write the copies as the review says, and remove those that it now leaves out."""
-        result, plans = Written(), await self.review.plans(SCOPE)
+        result = Written()
+        plans = await self.review.plans(SCOPE)
         self.review.done = 0
         self.review.total = sum(len(plan.instances) for plan in plans if not plan.series.why)
         for plan in plans:
             if why := plan.series.why:
-                for each in plan.instances:
-                    result.left_out.append((str(self._base / os.fsdecode(each.name)), why))
+                for instance in plan.instances:
+                    result.left_out.append((str(self._base / os.fsdecode(instance.name)), why))
                     if store.can_be_taken(plan.series):
                         with disk.disk_faults(self._target):
-                            disk.remove_file(self._path(plan, each), missing_ok=True)
-        jobs = [(plan, each) for plan in plans if not plan.series.why for each in plan.instances]
+                            disk.remove_file(self._path(plan, instance), missing_ok=True)
+        jobs = [
+            (plan, instance) for plan in plans if not plan.series.why for instance in plan.instances
+        ]
         for batch in batches(jobs):
             rows = await self._workers.map(partial(self._write, result), batch)
             update = "UPDATE instances SET written = ? WHERE series = ? AND name = ?"
@@ -180,7 +187,8 @@ class Folders:
         Returns a note from which the next run can tell that it is.
         """
         plan, instance = job
-        path, series = self._path(plan, instance), plan.series
+        path = self._path(plan, instance)
+        series = plan.series
         words = sorted(plan.ticked), sorted(plan.unticked or ())
         decided = (__version__, words, series.masks, series.is_checked)
         digest = hashlib.sha256(self._key + msgspec.json.encode(decided)).hexdigest()[:16]

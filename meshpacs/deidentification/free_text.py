@@ -82,7 +82,7 @@ def _written_date(day: date) -> re.Pattern[str]:
         "m": f"(?:0?{day.month}|{_ROMAN_MONTHS[day.month - 1]}|{_MONTH})",
         "y": f"(?:{day.year // 100})?{day.year % 100:02}",
     }
-    orders = [_BETWEEN_PARTS.join(map(parts.__getitem__, each)) for each in ("dmy", "mdy", "ymd")]
+    orders = [_BETWEEN_PARTS.join(map(parts.__getitem__, order)) for order in ("dmy", "mdy", "ymd")]
     in_words = r"(?: [\W_]{1,4} [^\W\d_]{2,10} ){1,3} [\W_]{1,4}"  # as in 17 de abril de 63
     orders.append(parts["d"] + in_words + parts["y"])
     start = r"(?<!\d) (?<!\bt)"  # the 1 of T1 is no day
@@ -115,7 +115,9 @@ class WordFilter:
         forms = (form for value in own for form in spellings(value))
         self._own = {word for form in forms for word in split_words(form)}
         self._own |= {re.sub("(?<=[aou])e", "", word) for word in self._own if len(word) > 4}
-        self._ticked, self._unticked, self._numbers = ticked, unticked, numbers
+        self._ticked = ticked
+        self._unticked = unticked
+        self._numbers = numbers
         self._answers: dict[str, bool] = {}
         self.found: dict[str, tuple[str, str]] = {}
         """For each word that needs a tick: an attribute's keyword, and the text around it."""
@@ -127,7 +129,8 @@ class WordFilter:
         are sought within the words, too.
         """
         text = _CONTROLS.sub(" ", text)
-        # An X in a value that other patients have whole would tell this one's name or age.
+        # Device names stay whole: comparing one that has an X with the same name in another
+        # patient's study would reveal this patient's name or age.
         if not vocabulary.is_device(keyword, text):
             numbers = () if keyword in vocabulary.WRITTEN_BY_DEVICES else self._numbers
             spans = (
@@ -196,7 +199,8 @@ def _read_words(keyword: str, text: str) -> _Words:
 
 
 def _replaced(text: str, spans: Iterable[tuple[int, int]]) -> str:
-    pieces, at = list[str](), 0
+    pieces = list[str]()
+    at = 0
     for start, end in spans:
         if start > at or not pieces:  # one X for a name in a script without spaces
             pieces += [text[at:start], "X"]

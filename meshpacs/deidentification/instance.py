@@ -52,7 +52,8 @@ METHODS = {
 
 METHOD_CODES = [code(value, "DCM", meaning) for value, meaning in METHODS.items()]
 
-CAN_DECODE, CAN_RENDER = installed(), can_render()
+CAN_DECODE = installed()
+CAN_RENDER = can_render()
 
 
 def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
@@ -83,7 +84,7 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
         modality=modality,
         description=cleaner.words.clean(source.text("SeriesDescription")[:64], "", None),
         model=" ".join(
-            source.text(each)[:64] for each in ("Manufacturer", "ManufacturerModelName")
+            source.text(keyword)[:64] for keyword in ("Manufacturer", "ManufacturerModelName")
         ),
         columns=pixels.columns if pixels else 0,
         rows=pixels.rows if pixels else 0,
@@ -92,7 +93,8 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
         missing=cleaner.vendor.missing() if why is None else (),
         lost=tuple(sorted(cleaner.lost | cleaner.vendor.lost())),
     )
-    uid, number = source.text("SOPInstanceUID"), source.number("InstanceNumber")
+    uid = source.text("SOPInstanceUID")
+    number = source.number("InstanceNumber")
     born = standard_form("DA", source.text("PatientBirthDate")) or ""
     person = source.text("PatientName")[:200], born
     return Findings(why, series, uid, number, patient, cleaner.words.found, picture, person)

@@ -43,7 +43,8 @@ def read_key(file: Path) -> bytes:
             f"{file} has no key of {2 * KEY_BYTES} hexadecimal digits.",
             "Name an earlier key, or a file that does not exist.",
         )
-    secret, checksum = key[len(MARK) : -CHECKSUM_BYTES], key[-CHECKSUM_BYTES:]
+    secret = key[len(MARK) : -CHECKSUM_BYTES]
+    checksum = key[-CHECKSUM_BYTES:]
     if key.startswith(MARK) != (checksum == _checksum(secret)):
         raise LocalFault(
             f"The key in {file} is mistyped, and would give other pseudonyms.",

@@ -30,9 +30,12 @@ Shorter shapes are usually anatomy.
 WHOLE = 1024
 """The longest side of a picture that is read in one piece."""
 
-TILE, OVERLAP = 800, 64
-"""The longest side of a tile, and the pixels that neighbours share. The detector overlooked a lone
-line of 10 pixels in tiles of 1,264 by 1,564, and found it in these."""
+TILE = 800
+"""The longest side of a tile. The detector overlooked a lone line of 10 pixels in tiles of
+1,264 by 1,564, and found it in these."""
+
+OVERLAP = 64
+"""The pixels that neighbouring tiles share."""
 
 MARGIN = 0.2
 """Margin of the mask around a line, as a fraction of the line's height."""
@@ -55,7 +58,7 @@ def load_reader() -> Reader:
     from rapidocr import RapidOCR
 
     onnxruntime.disable_telemetry_events()
-    threads = {f"EngineConfig.onnxruntime.{each}_op_num_threads": 1 for each in ("intra", "inter")}
+    threads = {f"EngineConfig.onnxruntime.{kind}_op_num_threads": 1 for kind in ("intra", "inter")}
     as_it_is = {"Global.use_vertical_padding": False}
     engine = RapidOCR(params={"Global.log_level": "critical", **threads, **as_it_is})
 
@@ -113,8 +116,8 @@ def _lines_in_tiles(read: Reader, picture: "Image") -> Iterator[Line]:
         for line in lines_in(across, down):
             yield line
             xs, ys = zip(*line[0], strict=True)
-            further.update((each, down) for each in _over_cuts(across, xs, picture.width))
-            further.update((across, each) for each in _over_cuts(down, ys, picture.height))
+            further.update((span, down) for span in _over_cuts(across, xs, picture.width))
+            further.update((across, span) for span in _over_cuts(down, ys, picture.height))
     for across, down in sorted(further):
         yield from lines_in(across, down)
 
@@ -123,7 +126,7 @@ def _over_cuts(span: Span, places: Sequence[float], side: int) -> Iterator[Span]
     """Yield a span around each inner edge of `span` that is close to one of these places."""
     half = (span[1] - span[0]) // 2
     for edge in span:
-        if 0 < edge < side and any(abs(each - edge) < OVERLAP / 2 for each in places):
+        if 0 < edge < side and any(abs(place - edge) < OVERLAP / 2 for place in places):
             yield max(edge - half, 0), min(edge + half, side)
 
 
@@ -136,14 +139,15 @@ def _spans(side: int) -> list[Span]:
 
 def judged(lines: Iterable[Line], size: tuple[int, int], columns: int, rows: int) -> FoundText:
     """Sort the lines in a picture of this size into text, doubtful shapes, and anatomy."""
-    read, doubtful = list[tuple[Box, Box]](), list[tuple[Box, Box]]()
+    read = list[tuple[Box, Box]]()
+    doubtful = list[tuple[Box, Box]]()
     for corners, text, score in lines:
         xs = [x * columns / size[0] for x, _ in corners]
         ys = [y * rows / size[1] for _, y in corners]
         points = list(zip(xs, ys, strict=True))
         height, length = sorted(math.dist(points[0], points[n]) for n in (1, 3))  # at any angle
         is_read = sum(map(str.isalnum, text)) >= MIN_CHARACTERS and score >= MIN_SCORE
-        outer, inner = (_box(xs, ys, height * each, columns, rows) for each in (MARGIN, 0))
+        outer, inner = (_box(xs, ys, height * margin, columns, rows) for margin in (MARGIN, 0))
         if min(outer[2:]) <= 0:
             continue
         if is_read and min(max(xs) - min(xs), max(ys) - min(ys)) <= rows * MAX_HEIGHT:
@@ -167,7 +171,7 @@ def _distinct(lines: list[tuple[Box, Box]], known: Sequence[Box]) -> tuple[Box, 
     Returns the outer box of each line whose inner box does not lie within another box.
     """
     boxes: list[Box] = []
-    for outer, (x, y, width, height) in sorted(lines, key=lambda e: -e[0][2] * e[0][3]):
+    for outer, (x, y, width, height) in sorted(lines, key=lambda line: -line[0][2] * line[0][3]):
         if not any(
             left <= x <= left + across - width and top <= y <= top + down - height
             for left, top, across, down in (*known, *boxes)

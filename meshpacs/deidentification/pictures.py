@@ -78,8 +78,8 @@ def merged(earlier: bytes | None, pictures: Sequence[Picture]) -> bytes:
     if not earlier and len(pictures) == 1 and pictures[0].file:
         return pictures[0].file
     layers = (
-        np.frombuffer(each.greys or Image.open(io.BytesIO(each.file)).tobytes(), np.uint8)
-        for each in pictures
+        np.frombuffer(picture.greys or Image.open(io.BytesIO(picture.file)).tobytes(), np.uint8)
+        for picture in pictures
     )
     whole = Image.frombytes("L", pictures[0].size, reduce(np.maximum, layers).tobytes())
     if earlier:

@@ -52,7 +52,8 @@ class Pixels:
 
     def _clear_unused_bits(self) -> None:
         """Clear the unused bits, where old devices draw overlays; signed values get their sign."""
-        step, (top, sign) = self.bits // 8, divmod(self._high, 8)
+        step = self.bits // 8
+        top, sign = divmod(self._high, 8)
         used = (1 << self._high + 1) - (1 << self._high + 1 - self._stored)
         for place in range(step):
             keep = used >> 8 * place & 0xFF
@@ -76,7 +77,8 @@ class Pixels:
     def mask(self, boxes: Iterable[Box]) -> None:
         """Fill boxes in every frame."""
         step = self.bits // 8
-        black = (1 << self._high + 1 - self.is_signed) - 1 if self.interpretation[-1:] == "1" else 0
+        value_bits = self._high if self.is_signed else self._high + 1
+        black = (1 << value_bits) - 1 if self.interpretation[-1:] == "1" else 0  # MONOCHROME1
         values = [black] * self.samples
         if self.interpretation.startswith("YBR"):
             values = [0, 0, 128, 128] if self.is_paired else [0, 128, 128]
@@ -85,7 +87,8 @@ class Pixels:
         unit = 2 if self.is_paired else 1
         units = self.columns // unit
         for left, top, width, height in boxes:
-            first, after = min(left // unit, units), min(-(-(left + width) // unit), units)
+            first = min(left // unit, units)
+            after = min(-(-(left + width) // unit), units)
             for index, fill in enumerate(planes * self.frames):
                 line = fill * (after - first)
                 for row in range(top, min(top + height, self.rows)):

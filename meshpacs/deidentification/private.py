@@ -55,13 +55,14 @@ class VendorValues:
     """Cleans the listed private attributes of one instance."""
 
     def __init__(self, instance: Attributes, own_values: Sequence[str]) -> None:
-        self._instance, self._own_values = instance, own_values
+        self._instance = instance
+        self._own_values = own_values
         self._dropped: set[Rule] = set()
         self._has_listed = False
 
     @cached_property
     def own(self) -> Identifiers:
-        dates = (standard_form("DA", self._instance.text(each)) or "" for each in _DATES)
+        dates = (standard_form("DA", self._instance.text(keyword)) or "" for keyword in _DATES)
         return values.identifiers(self._own_values, dates)
 
     def clean(
@@ -71,9 +72,11 @@ class VendorValues:
         shift: Callable[[str], str],
     ) -> dict[int, bytes]:
         """The new private elements of a data set or item, with their creators."""
-        new, creators = {}, {}
+        new = {}
+        creators = {}
         for tag, (creator, rule) in source.listed.items():
-            self._has_listed, value = True, source[tag]
+            self._has_listed = True
+            value = source[tag]
             raw = bytes(value.raw)
             if value.items is not None:
                 kept = Kept(sequence(tag, [clean_item(item, tag) for item in value.items]))
@@ -101,12 +104,18 @@ class VendorValues:
         purposes = PURPOSES.get(self._instance.text("Modality"), ())
         if purposes and self._instance.has_private and not self._has_listed:
             return () if any(self._instance.blocks.values()) else (UNKNOWN,)
-        return tuple(e for e in purposes if any(e in rule.purposes for rule in self._dropped))
+        return tuple(
+            purpose
+            for purpose in purposes
+            if any(purpose in rule.purposes for rule in self._dropped)
+        )
 
     def lost(self) -> set[str]:
         """The names of the dropped values that `missing` does not account for."""
         purposes = PURPOSES.get(self._instance.text("Modality"), ())
-        return {e.name for e in self._dropped if purposes and e.purposes.isdisjoint(purposes)}
+        return {
+            rule.name for rule in self._dropped if purposes and rule.purposes.isdisjoint(purposes)
+        }
 
 
 def parsed_start(tag: int, text: str) -> str:

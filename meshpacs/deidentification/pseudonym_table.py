@@ -52,48 +52,51 @@ def table_rows(key: bytes, sightings: Iterable[Sighting]) -> list[PseudonymRow]:
     """
     of_patient: dict[PatientId, list[Sighting]] = defaultdict(list)
     of_study: dict[str, set[PatientId]] = defaultdict(set)
-    for each in sightings:
-        of_patient[each.patient].append(each)
-        of_study[each.study_uid].add(each.patient)
+    for sighting in sightings:
+        of_patient[sighting.patient].append(sighting)
+        of_study[sighting.study_uid].add(sighting.patient)
     rows = []
     for patient, seen in sorted(of_patient.items()):
         is_shared = bool(patient.number) and _may_be_two_people(seen)
         people: dict[object, list[Sighting]] = defaultdict(list)
-        for each in seen:
+        for sighting in seen:
             is_apart = is_shared or not patient.number
-            people[each.identity, is_apart and (each.name, each.birth_date)].append(each)
+            people[sighting.identity, is_apart and (sighting.name, sighting.birth_date)].append(
+                sighting
+            )
         for person in people.values():
             remarks: list[Remark] = ["two_people_one_id"] if is_shared else []
-            if any(len(of_study[each.study_uid]) > 1 for each in person):
+            if any(len(of_study[sighting.study_uid]) > 1 for sighting in person):
                 remarks.append("one_study_two_ids")
             rows.append(_row(Pseudonyms(key), person, remarks))
     return rows
 
 
 def _may_be_two_people(seen: Sequence[Sighting]) -> bool:
-    patients = {Demographics(each.name, each.birth_date) for each in seen}
+    patients = {Demographics(sighting.name, sighting.birth_date) for sighting in seen}
     reasons = (compare(*pair, Ids.LINKED) for pair in combinations(patients, 2))
-    return not all(each.is_same_or(Reason.UNIDENTIFIED, Reason.UNCONFIRMED) for each in reasons)
+    return not all(reason.is_same_or(Reason.UNIDENTIFIED, Reason.UNCONFIRMED) for reason in reasons)
 
 
 def _row(pseudonyms: Pseudonyms, person: list[Sighting], remarks: list[Remark]) -> PseudonymRow:
-    patient, identity = person[0].patient, person[0].identity
+    patient = person[0].patient
+    identity = person[0].identity
     return PseudonymRow(
         patient_id=patient.number,
         issuer=patient.issuer,
-        patient_name=max((each.name for each in person), key=len),
-        birth_date=max(each.birth_date for each in person),
+        patient_name=max((sighting.name for sighting in person), key=len),
+        birth_date=max(sighting.birth_date for sighting in person),
         pseudonym=pseudonyms.patient(identity) if isinstance(identity, PatientId) else identity,
         days_back=pseudonyms.days_back(identity) if isinstance(identity, PatientId) else None,
         remarks=tuple(remarks),
-        study_uids=tuple(sorted({each.study_uid for each in person})),
+        study_uids=tuple(sorted({sighting.study_uid for sighting in person})),
     )
 
 
 def table_file(rows: Iterable[PseudonymRow], delimiter: str = ",") -> bytes:
     """The rows as a CSV file for a spreadsheet."""
     cells = (
-        [" ".join(each) if isinstance(each, tuple) else str(each or "") for each in row.values()]
+        [" ".join(cell) if isinstance(cell, tuple) else str(cell or "") for cell in row.values()]
         for row in map(asdict, rows)
     )
     return csv_text([PseudonymRow.__struct_fields__, *cells], delimiter).encode("utf-8-sig")

@@ -164,7 +164,8 @@ class Review:
         self.total += len(unread)
 
         async def search(row: tuple[str, int, bytes]) -> None:
-            place, facts = row[:2], msgspec.json.decode(row[2], type=Series)
+            place = row[:2]
+            facts = msgspec.json.decode(row[2], type=Series)
             if file := await self.do(lambda con: store.picture(con, *place)):
                 with suppress(MeshError):
                     found = bytes(await ocr.run(TextSearch(facts.columns, facts.rows), [file]))
@@ -207,22 +208,27 @@ class Review:
             series = store.all_series(con)
             shown = sorted(
                 filter(store.can_be_taken, series),
-                key=lambda e: (not e.suspects, not e.may_have_text, not e.masks, not e.pictures),
+                key=lambda view: (
+                    not view.suspects,
+                    not view.may_have_text,
+                    not view.masks,
+                    not view.pictures,
+                ),
             )
-            images = [each for each in shown if each.may_have_text or each.pictures]
+            images = [view for view in shown if view.may_have_text or view.pictures]
             warnings = {
-                "faces": any(each.may_show_face and not each.why for each in shown),
-                "no_ocr": any(not each.is_searched for each in images),
+                "faces": any(view.may_show_face and not view.why for view in shown),
+                "no_ocr": any(not view.is_searched for view in images),
                 "no_pictures": not self._workers.pool.renderable,
-                "vendor_values": any(each.missing and not each.why for each in shown),
-                "lost_values": any(each.lost and not each.why for each in shown),
+                "vendor_values": any(view.missing and not view.why for view in shown),
+                "lost_values": any(view.lost and not view.why for view in shown),
             }
-            total = sum(each.instances for each in series)
+            total = sum(view.instances for view in series)
             return ReviewView(
                 done=total,
                 total=total,
                 is_ready=True,
-                instances=sum(each.instances for each in series if not each.why),
+                instances=sum(view.instances for view in series if not view.why),
                 words=tuple(store.words(con)),
                 series=tuple(shown),
                 left_out=tuple(store.left_out(con, series)),
@@ -236,7 +242,7 @@ class Review:
 
         def read(con: sqlite3.Connection) -> list[store.Plan]:
             check_ready(con)
-            return [store.plan(con, each) for each in store.all_series(con, scope)]
+            return [store.plan(con, series) for series in store.all_series(con, scope)]
 
         return await self.do(read)
 
@@ -249,7 +255,8 @@ class Review:
             MeshError: it cannot be read any more.
         """
         assert plan.series.why is None
-        series, (syntax, data) = plan.series, await read(name)
+        series = plan.series
+        syntax, data = await read(name)
         job = Cleaning(
             syntax, self._workers.codec, key, patient, plan.ticked, series.masks, series.is_checked,
             unticked=plan.unticked,

@@ -134,13 +134,14 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
     if not con.execute("SELECT 1 FROM scopes WHERE scope = ?", (scope,)).fetchone():
         return  # erased meanwhile
     layers: dict[tuple[str, int], list[Picture]] = defaultdict(list)
-    for name, stamp, each in found:
-        facts, why = each.series, each.why
+    for name, stamp, inspection in found:
+        facts = inspection.series
+        why = inspection.why
         known = "SELECT 1 FROM instances JOIN series ON series = id WHERE uid = ? AND why IS NULL"
-        if why is None and con.execute(known, (each.sop_uid,)).fetchone():
+        if why is None and con.execute(known, (inspection.sop_uid,)).fetchone():
             why = Why.DUPLICATE
         same = (facts.study_uid, facts.series_uid, facts.columns, facts.rows, facts.may_have_text)
-        key = "s" + hashlib.sha256(encode((scope, *same, each.patient, why))).hexdigest()[:12]
+        key = "s" + hashlib.sha256(encode((scope, *same, inspection.patient, why))).hexdigest()[:12]
         digest = int.from_bytes(hashlib.sha256(name + stamp.encode()).digest()[:4])
         (count,) = con.execute(
             """INSERT INTO series VALUES (?, ?, ?, ?, ?, ?, 1, ?) ON CONFLICT DO UPDATE
@@ -149,7 +150,7 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
                 key,
                 scope,
                 facts.study_uid or scope,
-                encode(each.patient),
+                encode(inspection.patient),
                 encode(facts),
                 why,
                 digest,
@@ -157,20 +158,20 @@ def add(con: Connection, scope: str, found: Iterable[tuple[bytes, str, Findings]
         ).fetchone()
         if (facts.missing or facts.lost) and count > 1:
             _add_losses(con, key, facts)
-        row = (key, name, stamp, each.sop_uid, each.number)
+        row = (key, name, stamp, inspection.sop_uid, inspection.number)
         con.execute("INSERT INTO instances VALUES (?, ?, ?, ?, ?, NULL)", row)
         if why is None:
-            words = ((key, word, *where) for word, where in each.words.items())
+            words = ((key, word, *where) for word, where in inspection.words.items())
             con.executemany("INSERT OR IGNORE INTO words VALUES (?, ?, ?, ?)", words)
         if why is None and not scope:
             if count == 1:  # the series begins anew, perhaps corrected
                 con.execute("DELETE FROM people WHERE series = ?", (key,))
-            person = (key, facts.study_uid, encode(each.patient), *each.person)
+            person = (key, facts.study_uid, encode(inspection.patient), *inspection.person)
             con.execute("INSERT OR IGNORE INTO people VALUES (?, ?, ?, ?, ?)", person)
-        if why is None and each.picture:
+        if why is None and inspection.picture:
             # Slices share a picture. Other images differ too much: one would hide another's text.
             number = (count - 1) % MAX_REVIEW_PICTURES if facts.may_have_text else 0
-            layers[key, number].append(each.picture)
+            layers[key, number].append(inspection.picture)
     for place, pictures in layers.items():
         from meshpacs.deidentification.pictures import merged
 
@@ -205,7 +206,9 @@ def _found_text(answers: Sequence[bytes | None], facts: Series) -> tuple[set[Box
     OCR sometimes mistakes anatomy for text, so in a scanner's slices its findings are only
     suspects.
     """
-    masks, suspects, is_searched = set[Box](), set[Box](), bool(answers) and all(answers)
+    masks = set[Box]()
+    suspects = set[Box]()
+    is_searched = bool(answers) and all(answers)
     for answer in filter(None, answers):
         found = _decode_found(answer)
         if not isinstance(found, FoundText):  # of release 0.3.0
@@ -226,9 +229,10 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
             numbers[of].add(number)  # all instances of a node's study get one pseudonym
     views = []
     for key, of, study, _, packed, refusal, instances, digest in rows:
-        facts, choice = msgspec.json.decode(packed, type=Series), _choice(con, key)
+        facts = msgspec.json.decode(packed, type=Series)
+        choice = _choice(con, key)
         read = [
-            each for (each,) in con.execute("SELECT found FROM pictures WHERE series = ?", (key,))
+            row for (row,) in con.execute("SELECT found FROM pictures WHERE series = ?", (key,))
         ]
         found, suspects, is_searched = _found_text(read, facts)
         is_looked_at = choice.looked_at == digest and suspects <= choice.seen
@@ -267,7 +271,7 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
             lost=facts.lost,
         )
         views.append(((study, facts.number, facts.series_uid, key), view))
-    return [view for _, view in sorted(views, key=lambda each: each[0])]
+    return [view for _, view in sorted(views, key=lambda pair: pair[0])]
 
 
 def can_be_taken(series: SeriesView) -> bool:
@@ -280,11 +284,11 @@ def left_out(con: Connection, series: Sequence[SeriesView]) -> list[LeftOutView]
     missing = con.execute("SELECT scope FROM scopes WHERE is_missing ORDER BY scope")
     return [LeftOutView(Why.UNAVAILABLE, 0, study) for (study,) in missing] + [
         LeftOutView(
-            each.why, each.instances, each.study_uid, each.modality, each.description,
-            each.id if can_be_taken(each) else "",
+            view.why, view.instances, view.study_uid, view.modality, view.description,
+            view.id if can_be_taken(view) else "",
         )
-        for each in series
-        if each.why
+        for view in series
+        if view.why
     ]  # fmt: skip
 
 
@@ -308,7 +312,7 @@ def plan(con: Connection, series: SeriesView) -> Plan:
         series,
         msgspec.json.decode(row[0], type=PatientId),
         frozenset(word for (word,) in ticked),
-        [Instance(*each) for each in con.execute(query, key)],
+        [Instance(*row) for row in con.execute(query, key)],
         _unticked(con) if has_vocabulary(con) else None,
     )
 
@@ -342,7 +346,7 @@ def decide(con: Connection, decisions: Decisions) -> None:
     _tick(con, decisions)
     if replace(decisions, tick=(), untick=(), not_ticked=()) == Decisions():
         return  # the page saves each tick, and a review can have 10,000 studies
-    known = {each.id: each for each in all_series(con) if can_be_taken(each)}
+    known = {series.id: series for series in all_series(con) if can_be_taken(series)}
     choices: dict[str, _Choice] = {}
 
     def choice(key: str) -> _Choice:
@@ -351,7 +355,8 @@ def decide(con: Connection, decisions: Decisions) -> None:
         return choices.setdefault(key, _choice(con, key))
 
     def masked(mask: Mask) -> list[_Choice]:
-        first, one = choice(mask.series), known[mask.series]
+        first = choice(mask.series)
+        one = known[mask.series]
         left, top, width, height = mask.box
         is_inside = 0 <= left < one.columns and 0 <= top < one.rows
         if not is_inside or not 0 < width <= 0xFFFF or not 0 < height <= 0xFFFF:
@@ -363,20 +368,20 @@ def decide(con: Connection, decisions: Decisions) -> None:
         if not mask.similar:
             return [first]
         return [
-            choice(each.id)
-            for each in known.values()
-            if (each.model, each.columns, each.rows) == (one.model, one.columns, one.rows)
-            and (each.may_have_text or each.pictures)
+            choice(series.id)
+            for series in known.values()
+            if (series.model, series.columns, series.rows) == (one.model, one.columns, one.rows)
+            and (series.may_have_text or series.pictures)
         ]
 
     for mask in decisions.remove_masks:
-        for each in masked(mask):
-            each.added.discard(mask.box)
-            each.removed.add(mask.box)
+        for series_choice in masked(mask):
+            series_choice.added.discard(mask.box)
+            series_choice.removed.add(mask.box)
     for mask in decisions.add_masks:
-        for each in masked(mask):
-            each.added.add(mask.box)
-            if len(each.added) > MAX_MASKS:
+        for series_choice in masked(mask):
+            series_choice.added.add(mask.box)
+            if len(series_choice.added) > MAX_MASKS:
                 raise LocalFault("The series has too many masks.", "Draw fewer and larger ones.")
     for key in decisions.take_back:
         choice(key).is_left_out = False
@@ -388,5 +393,5 @@ def decide(con: Connection, decisions: Decisions) -> None:
         choice(key).seen = set(known[key].suspects)
     for key in decisions.not_looked_at:
         choice(key).looked_at = None
-    changed = ((key, encode(each)) for key, each in choices.items())
+    changed = ((key, encode(value)) for key, value in choices.items())
     con.executemany("REPLACE INTO choices VALUES (?, ?)", changed)

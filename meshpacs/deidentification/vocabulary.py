@@ -65,7 +65,9 @@ def known_words(keyword: str, text: str) -> frozenset[str]:
         return words
     known = set(filter(_is_term, words))
     for form in _forms(keyword):
-        known.update(word for each in form.finditer(text.lower()) for word in split_words(each[0]))
+        known.update(
+            word for match in form.finditer(text.lower()) for word in split_words(match[0])
+        )
     is_label = keyword in LABELS and words.isdisjoint(_BEFORE_NAMES)
     return words if is_label and words - known <= ALSO_NAMES else frozenset(known)
 
@@ -131,9 +133,9 @@ def _device_names() -> tuple[set[str], set[str], set[str]]:
 @cache
 def _forms(keyword: str) -> list[re.Pattern[str]]:
     return [
-        re.compile(rf"(?<![^\W_])(?:{'|'.join(each['patterns'])})(?![^\W_])", re.VERBOSE)
-        for each in _devices()["forms"]
-        if keyword in each["attributes"].split()
+        re.compile(rf"(?<![^\W_])(?:{'|'.join(form['patterns'])})(?![^\W_])", re.VERBOSE)
+        for form in _devices()["forms"]
+        if keyword in form["attributes"].split()
     ]
 
 

@@ -14,8 +14,14 @@ from meshpacs.deidentification.vendors.values import Identifiers, Kept, checked_
 
 _LINE = re.compile(r'^(\w+) +"(.*)"', re.MULTILINE)
 
-_POINTER, _NEW_START, _HEADER_BYTES = 24, 32, 1024
-"""The offset of the pointer to the raw header in user data; start and size of the new header."""
+_POINTER = 24
+"""The offset of the pointer to the raw header in user data."""
+
+_NEW_START = 32
+"""The offset of the new header."""
+
+_HEADER_BYTES = 1024
+"""The size of the new header."""
 
 
 def protocol(raw: bytes, own: Identifiers) -> Kept:
@@ -24,7 +30,8 @@ def protocol(raw: bytes, own: Identifiers) -> Kept:
     text = stream.decompress(raw[4:], limits.MAX_VENDOR_HEADER_BYTES).decode("latin_1")
     if not stream.eof or not (found := _LINE.findall(text)):
         raise ValueError("an unknown format")
-    lines, dropped = ["\n"], set[Rule]()  # dcm2niix finds a key by the line break before it
+    lines = ["\n"]  # dcm2niix finds a key by the line break before it
+    dropped = set[Rule]()
     for key, value in found:
         if rule := lists().ge_protocol.get(key):
             try:

@@ -16,10 +16,12 @@ from meshpacs.deidentification.vendors.values import Identifiers, Kept, checked_
 _HEAD = struct.Struct("<2L")
 _ENTRY = struct.Struct("<64sL4s3L")
 _ITEM = struct.Struct("<4L")
-_FILLED, _EMPTY = 77, 205
+_FILLED = 77
+_EMPTY = 205
 _SYNGO_TYPES = {"UN": 0, "DS": 3, "FD": 4, "IS": 6, "US": 10, "CS": 16, "LO": 19, "SH": 22}
 
-_BEGIN, _END = b"### ASCCONV BEGIN", b"### ASCCONV END"
+_BEGIN = b"### ASCCONV BEGIN"
+_END = b"### ASCCONV END"
 _FLAGS = re.compile("0x[0-9a-fA-F]{1,2}")
 _INDEX = re.compile(r"\[[0-9]{1,3}\]")
 
@@ -43,7 +45,8 @@ def csa(raw: bytes, own: Identifiers) -> Kept:
 
 
 def _listed_entries(raw: bytes) -> Iterator[tuple[str, Rule, list[bytes]]]:
-    is_second, rules = raw.startswith(b"SV10"), lists().csa
+    is_second = raw.startswith(b"SV10")
+    rules = lists().csa
     at = 8 if is_second else 0
     count, _ = _HEAD.unpack_from(raw, at)
     if not count:
@@ -55,7 +58,8 @@ def _listed_entries(raw: bytes) -> Iterator[tuple[str, Rule, list[bytes]]]:
         padded, _, _, _, item_count, _ = _ENTRY.unpack_from(raw, at)
         at += _ENTRY.size
         name = padded.partition(b"\0")[0].decode("latin_1")
-        rule, items = rules.get(name), []
+        rule = rules.get(name)
+        items = []
         for _ in range(item_count):
             length = _ITEM.unpack_from(raw, at)[field] - excess
             at += _ITEM.size
@@ -83,7 +87,8 @@ def _entry(name: str, rule: Rule, items: list[bytes]) -> bytes:
     Its items are padded to a multiple of six, as a scanner does, because readers rely on that.
     """
     padded = items + [b""] * (-len(items) % 6)
-    kind, mark = (rule.vr.encode(), _SYNGO_TYPES[rule.vr]), _FILLED if items else _EMPTY
+    kind = (rule.vr.encode(), _SYNGO_TYPES[rule.vr])
+    mark = _FILLED if items else _EMPTY
     parts = [_ENTRY.pack(name.encode(), len(items), *kind, len(padded), mark)]
     for item in padded:
         size, mark = (len(item) + 1, _FILLED) if item else (0, _EMPTY)
@@ -98,7 +103,9 @@ def ascconv(raw: bytes, own: Identifiers) -> Kept:
 
 @lru_cache(maxsize=limits.CACHED_VENDOR_HEADERS)
 def _protocol(raw: bytes, own: Identifiers) -> Kept:
-    lines, dropped, rules = [], set[Rule](), lists().ascconv
+    lines = []
+    dropped = set[Rule]()
+    rules = lists().ascconv
     for line in raw.decode("latin_1").split("\n"):
         key, _, value = line.partition("=")
         if rule := rules.get(_INDEX.sub("[]", key := key.strip())):
