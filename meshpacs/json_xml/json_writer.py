@@ -55,8 +55,11 @@ BULK_TEXT_VRS = frozenset({*encoding.NUMBERS, "DS", "IS", "LT", "ST", "UC", "UT"
 A value of any other text VR becomes UN when it gets one.
 """
 
-ELEMENT_VALUES, TOP_VALUES = 6, 50
-"""Memory of an element or item, counted in values: in a sequence, and at the top level."""
+ELEMENT_VALUES = 6
+"""Memory of an element or item in a sequence, counted in values."""
+
+TOP_VALUES = 50
+"""Memory of an element at the top level, counted in values."""
 
 ADDRESS_BYTES = 300
 """The size counted for any address, so that its prefix does not change which values get one."""
@@ -199,9 +202,13 @@ class _Writer:
 
         Reaching the value named `wanted` raises `_Found`.
         """
-        self._read, self._size = read, size
+        self._read = read
+        self._size = size
         self._window = window_for(syntax, read, size)
-        self._default, self._address, self._short, self._wanted = default, address, short, wanted
+        self._default = default
+        self._address = address
+        self._short = short
+        self._wanted = wanted
         explicit = header_scanner.is_explicit(self._window.peek(limits.LEAF_BYTES)[:6], syntax)
         order = ">" if syntax == EXPLICIT_BIG else "<"
         self._top = _State(charset((), default), order, explicit=explicit, signed=False)
@@ -235,9 +242,11 @@ class _Writer:
 
     def _top_element(self) -> bool:
         """Write the next element, after those that are repeated. False at the end."""
-        window, out = self._window, self._out
+        window = self._window
+        out = self._out
         chunk, at = self._repeat()
-        start, addresses = window.at, self._addresses
+        start = window.at
+        addresses = self._addresses
         if not any(window.peek(4)) and not any(window.peek(512)):
             return False
         tag, vr, length = self._header(self._top, None)
@@ -249,7 +258,8 @@ class _Writer:
         out.clear()
         self._count(0, TOP_VALUES)
         if tag in header_scanner.PIXELS:
-            self._last_tag, self._previous = tag, ()
+            self._last_tag = tag
+            self._previous = ()
             self._write_address(name, self._top.vr(tag, vr), self._top.order, window.at, length)
             self._document[name] = msgspec.Raw(bytes(out))
             return self._skip_pixels(length)
@@ -274,7 +284,9 @@ class _Writer:
         Returns `FileWindow.held` for the position after them.
         """
         chunk, start = self._window.held()
-        previous, at, number = self._previous, start, self._next
+        previous = self._previous
+        at = start
+        number = self._next
         while number < len(previous):
             tag, raw, name, json, noted = previous[number]
             if not chunk.startswith(raw, at):
@@ -325,7 +337,8 @@ class _Writer:
 
         Returns the value if it affects how later elements are read.
         """
-        window, vr = self._window, state.vr(tag, stated)
+        window = self._window
+        vr = state.vr(tag, stated)
         start = window.at
         order = "<" if stated == b"UN" else state.order  # PS3.5 6.2.2
         if length == encoding.UNDEFINED:
@@ -401,8 +414,11 @@ class _Writer:
 
     def _sequence(self, outer: _State, name: str, end: int | None, limit: int | None) -> None:
         """Write a sequence; as UN with an address if it is malformed or too large."""
-        window, depth, before = self._window, self._depth, len(self._out)
-        start, counted = window.at, (self._bytes, self._values)
+        window = self._window
+        depth = self._depth
+        before = len(self._out)
+        start = window.at
+        counted = (self._bytes, self._values)
         try:
             self._items(outer, name, end, limit)
         except Refused as fault:
@@ -414,12 +430,14 @@ class _Writer:
             if depth or not self._left_out:  # only the outermost one is too large
                 return
         if not depth:
-            (self._bytes, self._values), self._left_out = counted, 0
+            self._bytes, self._values = counted
+            self._left_out = 0
         del self._out[before:]
         self._write_address(name, "UN", "<", start, (end or window.at - 8) - start)
 
     def _items(self, outer: _State, name: str, end: int | None, limit: int | None) -> None:
-        window, out = self._window, self._out
+        window = self._window
+        out = self._out
         self._depth += 1
         if self._depth > limits.MAX_SEQUENCE_DEPTH:
             raise too_deep()
@@ -449,7 +467,9 @@ class _Writer:
         self._depth -= 1
 
     def _item(self, state: _State, path: str, end: int | None, limit: int | None) -> None:
-        window, out, separator = self._window, self._out, b""
+        window = self._window
+        out = self._out
+        separator = b""
         self._count(0, 0)
         while end is None or window.at < end:
             tag, vr, length = self._header(state, limit)
@@ -470,7 +490,8 @@ class _Writer:
 
     def _header(self, state: _State, limit: int | None) -> tuple[int, bytes, int]:
         """Read an element's tag, VR and length. The VR is empty if there is none."""
-        window, order = self._window, state.order
+        window = self._window
+        order = state.order
         head = self._take(8, limit)
         group, number, vr, length = _EXPLICIT[order].unpack(head)
         tag = group << 16 | number

@@ -40,7 +40,12 @@ def items_in(document: Json, *keywords: str) -> list[Json]:
     items = [document]
     for tag in map(tag_of, keywords):
         found = (item.get(tag, {}) for item in items)
-        items = [item for e in found if e.get("vr") == "SQ" for item in e.get("Value", ())]
+        items = [
+            item
+            for element in found
+            if element.get("vr") == "SQ"
+            for item in element.get("Value", ())
+        ]
     return items
 
 

@@ -70,7 +70,7 @@ def _content(attribute: ET.Element, depth: int) -> Json:
                 return {"BulkDataURI": child.get("uri") or child.get("uuid") or ""}
             case _:
                 raise ValueError("unknown element")
-    return {"Value": [value for _, value in sorted(values, key=lambda each: each[0])]}
+    return {"Value": [value for _, value in sorted(values, key=lambda pair: pair[0])]}
 
 
 def _person_name(element: ET.Element) -> Mapping[str, str]:
