@@ -20,7 +20,8 @@ def fuzzy_query(query: Query) -> tuple[Query, Predicate]:
 
     All literal matches are among them.
     """
-    keys, predicates = dict(query.keys), []
+    keys = dict(query.keys)
+    predicates = []
     for tag, value in query.keys:
         known = attribute_by_tag(tag)
         if known is None or known.vr != "PN" or known.level not in levels_to(query.level):
@@ -29,7 +30,7 @@ def fuzzy_query(query: Query) -> tuple[Query, Predicate]:
         words = [typed_words(text) for text in texts]
         needs_all = query.rules.multiple_value and known.many
         if texts and all(words) and EMPTY not in texts and not needs_all:
-            keys[tag] = (*texts, *(each for its in words for each in name_key(its)))
+            keys[tag] = (*texts, *(pattern for its in words for pattern in name_key(its)))
             predicates.append(_predicate(tag, texts, words))
     wider = replace(query, keys=tuple(keys.items()), named=named_by_keys(query) or None)
     if beyond_limits(wider):

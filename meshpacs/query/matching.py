@@ -200,7 +200,8 @@ def _predicate(
     zone: int | None,
     lexicon: AttributeLookup,
 ) -> Predicate:
-    tag, vr = known.tag, known.vr
+    tag = known.tag
+    vr = known.vr
     if vr == "SQ":
         return _sequence(tag, value, rules, zone, lexicon)
     keys = _trimmed(vr, value)

@@ -56,7 +56,7 @@ def find_strangers(
     patients: Iterable[Demographics], decisions: Decisions = no_decisions
 ) -> dict[Demographics, set[Demographics]]:
     """For each patient in a study's instances, the patients in it who are somebody else."""
-    strangers = {each: set[Demographics]() for each in patients}
+    strangers = {patient: set[Demographics]() for patient in patients}
     pairs = {pair: decisions(*pair) for pair in combinations(strangers, 2)}
     joined_ids = [
         {one.number, other.number}
@@ -99,7 +99,7 @@ class SelectedPatient(NamedTuple):
         if instance in self.known_as:
             return True
         strangers = find_strangers((instance, *self.known_as, *in_study), self.decisions)
-        return any(strangers[each] == strangers[instance] for each in self.known_as)
+        return any(strangers[patient] == strangers[instance] for patient in self.known_as)
 
 
 # ---------------------------------------------------------------- the patients of a study
@@ -116,7 +116,9 @@ def patient_of(record: Record) -> Demographics:
 
 def to_values(patients: Iterable[Demographics]) -> tuple[PatientValues, ...]:
     """Patients in the form that messages have."""
-    return tuple(sorted({(e.number, e.patient_name, e.birth_date) for e in patients}))
+    return tuple(
+        sorted({(patient.number, patient.patient_name, patient.birth_date) for patient in patients})
+    )
 
 
 def from_values(values: Iterable[PatientValues]) -> set[Demographics]:
@@ -152,7 +154,8 @@ def combine_patients(parts: Iterable[HeldPart]) -> set[Demographics]:
     counted: list[HeldPart] = []
     for part in parts:
         if not any(
-            part.instances & e.instances and not part.patients & e.patients for e in counted
+            part.instances & other.instances and not part.patients & other.patients
+            for other in counted
         ):
             counted.append(part)
     return {patient for part in counted for patient in part.patients}

@@ -140,7 +140,7 @@ class NameParts(NamedTuple):
     @property
     def alike(self) -> int:
         """The number of parts that are equal or near."""
-        return sum(each is not Nearness.DIFFERENT for each in (self.family, self.given))
+        return sum(nearness is not Nearness.DIFFERENT for nearness in (self.family, self.given))
 
 
 @lru_cache(maxsize=1024)
@@ -155,7 +155,7 @@ def compare_parts(one: str, other: str) -> NameParts:
         found.append(
             NameParts(_nearness(family, second), _nearness(given, first), are_swapped=True)
         )
-    return max(found, key=lambda each: each.alike)
+    return max(found, key=lambda likeness: likeness.alike)
 
 
 def _parts(group: _Group) -> tuple[list[str], list[str]]:
@@ -177,7 +177,7 @@ def _nearness(one: list[str], other: list[str]) -> Nearness:
 
 def is_full_name(name: str) -> bool:
     """Whether a name is complete, and is neither a placeholder nor a newborn's."""
-    is_newborn = any(each.is_newborn for each in _groups(name))
+    is_newborn = any(group.is_newborn for group in _groups(name))
     return not (is_newborn or _names_nobody(name) or is_abbreviated(name))
 
 
@@ -188,7 +188,7 @@ def _names_nobody(*names: str) -> bool:
 def _groups(name: str) -> list[_Group]:
     with suppress(UnicodeError):  # UTF-8 that was read as Latin-1
         name = name.encode("latin-1").decode()
-    return [each for each in map(_Group, fold_groups(name[:MOST_CHARACTERS])) if each.words]
+    return [group for group in map(_Group, fold_groups(name[:MOST_CHARACTERS])) if group.words]
 
 
 def _of_groups(one: _Group, other: _Group) -> Likeness:
@@ -237,7 +237,7 @@ def _is_part(part: _Group, whole: _Group) -> bool:
     """Whether each word of a name stands for a word of another. `?` is a lost letter."""
     left = sorted(whole.words - part.words)
     for word in sorted(part.words - whole.words):
-        if (full := next((each for each in left if _stands_for(word, each)), None)) is None:
+        if (full := next((other for other in left if _stands_for(word, other)), None)) is None:
             return False
         left.remove(full)
     return True

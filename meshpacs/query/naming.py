@@ -119,7 +119,8 @@ def is_covered(
         plain = [word for part in group for word in part]
         if len(plain) < 2 or _is_placeholder(plain):
             continue
-        stored, is_unspaced = {*map(key, plain)}, re.search(f"[{_UNSPACED}]", plain[-1])
+        stored = {*map(key, plain)}
+        is_unspaced = re.search(f"[{_UNSPACED}]", plain[-1])
         parts = [{key(word) for word in part if word not in _COMMON} for part in group if part]
         if len(group[0]) == 1:
             parts[0] = {key(group[0][0])}
@@ -153,7 +154,7 @@ def is_distinct(patient: NamedPatient) -> bool:
 def is_abbreviated(name: str) -> bool:
     """Whether a name is whole only by an initial or a hyphen, so it does not cover the full one."""
     groups = _words(name.replace("-", ""))
-    return all(sum(len(word) > 1 or not word.islower() for word in each) < 2 for each in groups)
+    return all(sum(len(word) > 1 or not word.islower() for word in group) < 2 for group in groups)
 
 
 def exact_values(query: Query, tag: int) -> tuple[str, ...]:
@@ -167,7 +168,8 @@ def named_by_keys(query: Query) -> tuple[NamedPatient, ...]:
 
     Queries of all releases can name a patient this way.
     """
-    names, days = exact_values(query, PATIENT_NAME), exact_values(query, BIRTH_DATE)
+    names = exact_values(query, PATIENT_NAME)
+    days = exact_values(query, BIRTH_DATE)
     if len(names) != 1 or len(days) != 1:
         return ()
     first, is_range, last = days[0].partition("-")
@@ -183,10 +185,10 @@ def named_in(query: Query) -> tuple[NamedPatient, ...]:
 def placeholder_in(query: Query) -> Placeholder | None:
     """Which value of a search is a placeholder, if any."""
     typed = query.named or ()
-    names = (*(each.name for each in typed), *exact_values(query, PATIENT_NAME))
+    names = (*(patient.name for patient in typed), *exact_values(query, PATIENT_NAME))
     if any(map(is_placeholder, names)):
         return "name"
-    dates = (*(each.birth_date for each in typed), *exact_values(query, BIRTH_DATE))
+    dates = (*(patient.birth_date for patient in typed), *exact_values(query, BIRTH_DATE))
     days = [*filter(None, map(birth_day, dates))]
     return "birth_date" if days and max(days) <= UNKNOWN_DATE.toordinal() else None
 

@@ -13,10 +13,13 @@ from meshpacs.dataset.person_names import fold_name, fold_text
 from meshpacs.query.matching import Matcher, Predicate
 from meshpacs.query.query import Order, Position, Query
 
-STUDY_DATE, STUDY_TIME = tag_of("StudyDate"), tag_of("StudyTime")
-DESCRIPTION, REFERRER = tag_of("StudyDescription"), tag_of("ReferringPhysicianName")
+STUDY_DATE = tag_of("StudyDate")
+STUDY_TIME = tag_of("StudyTime")
+DESCRIPTION = tag_of("StudyDescription")
+REFERRER = tag_of("ReferringPhysicianName")
 ACCESSION = tag_of("AccessionNumber")
-SERIES_NUMBER, INSTANCE_NUMBER = tag_of("SeriesNumber"), tag_of("InstanceNumber")
+SERIES_NUMBER = tag_of("SeriesNumber")
+INSTANCE_NUMBER = tag_of("InstanceNumber")
 
 COLUMNS = ("date", "patient", "description", "accession", "referrer")
 
@@ -42,7 +45,8 @@ _BACKWARDS = str.maketrans("0123456789", "9876543210")
 
 def moment_of(record: Record) -> str:
     """Date and time of a study as 14 digits, with zeros for missing or invalid parts."""
-    date, time = stripped_text(record, STUDY_DATE), stripped_text(record, STUDY_TIME)
+    date = stripped_text(record, STUDY_DATE)
+    time = stripped_text(record, STUDY_TIME)
     if _USUAL.fullmatch(usual := f"{date} {time}"):  # the usual form needs no parsing
         return usual.replace(" ", "")[:14].ljust(14, "0")
     day = date.replace(".", "") if parse_da(date) else "0" * 8

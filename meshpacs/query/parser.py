@@ -104,7 +104,9 @@ def clean_key(word: str, today: date, *, for_ae: bool = False) -> str:
         elif for_ae:
             codes = tuple(code for code in codes if modalities.codes_of(code) == (code,))
         return f"{path}=" + "\\".join(codes) if codes else word
-    if known.vr not in ("DA", "TM") or all(allowed(known.vr, e.strip()) for e in text.split("\\")):
+    if known.vr not in ("DA", "TM") or all(
+        allowed(known.vr, part.strip()) for part in text.split("\\")
+    ):
         return word
 
     def single(typed: str) -> str:
@@ -187,15 +189,15 @@ def _named(name: str, inside: Attribute | Element | None) -> Attribute | Element
     known: list[Attribute | Element] = (
         list(attributes.ATTRIBUTES)
         if inside is None
-        else [e for tag in inside.items if (e := element(tag))]
+        else [attribute for tag in inside.items if (attribute := element(tag))]
     )
     tagged = _TAG.fullmatch(name)
     if tagged:
         tag = int(tagged[1] + tagged[2], 16)
-        of_tag = [e for e in known if e.tag == tag]
+        of_tag = [attribute for attribute in known if attribute.tag == tag]
         if of_tag:
             return of_tag[0]
-    by_name = {e.keyword.lower(): e for e in known}
+    by_name = {attribute.keyword.lower(): attribute for attribute in known}
     if name.lower() in by_name:
         return by_name[name.lower()]
     near = [by_name[n].keyword for n in get_close_matches(name.lower(), by_name, n=3, cutoff=0.6)]

@@ -325,10 +325,10 @@ class CompletenessReport(Frozen):
     def without_truncation(self, but: Container[NodeId] = ()) -> "CompletenessReport":
         """The report for an asker that gets the further rows of all members `but` these."""
         members = (
-            replace(each, status=Status.ANSWERED)
-            if each.status is Status.TRUNCATED and each.node not in but
-            else each
-            for each in self.members
+            replace(member, status=Status.ANSWERED)
+            if member.status is Status.TRUNCATED and member.node not in but
+            else member
+            for member in self.members
         )
         return replace(self, members=tuple(members))
 

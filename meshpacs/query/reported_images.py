@@ -60,7 +60,7 @@ def late_images(instances: Instances, comments: Iterable[str]) -> Counter[str]:
     uids = {uid[-KEY_CHARACTERS:]: uid for uid, modality in instances if modality not in NOT_READ}
 
     def late(coverage: re.Match[str]) -> Counter[str]:
-        if not (entries := [each.split("=") for each in coverage[2].split()]):
+        if not (entries := [pair.split("=") for pair in coverage[2].split()]):
             return +Counter({"": counts.total() - int(coverage[1])})
         more = counts - Counter({key: int(n) for key, n in entries})
         return Counter({uids[key]: n for key, n in more.items()})
@@ -73,7 +73,8 @@ def has_lost_images(instances: Instances, comment: str) -> bool:
     """Whether a study lacks images that the report with this `comment` covers."""
     if (coverage := _COVERAGE.fullmatch(comment)) is None:
         return False
-    counts, entries = _counts(instances), (each.split("=") for each in coverage[2].split())
+    counts = _counts(instances)
+    entries = (pair.split("=") for pair in coverage[2].split())
     return counts.total() < int(coverage[1]) or any(counts[key] < int(n) for key, n in entries)
 
 

@@ -260,7 +260,7 @@ def _demographics(record: Record) -> Demographics:
 
 
 def _births(one: str, other: str) -> _Births:
-    days = [day for each in (one, other) if (day := birth_day(re.sub("[-./]", "", each)[:8]))]
+    days = [day for text in (one, other) if (day := birth_day(re.sub("[-./]", "", text)[:8]))]
     are_equal = len(days) == 2 and days[0] == days[1]
     if any(day <= UNKNOWN_DATE.toordinal() for day in days):
         return _Births.SAME_PLACEHOLDER if are_equal else _Births.PLACEHOLDER

@@ -22,12 +22,18 @@ from meshpacs.dataset.uids import STORAGE_PREFIXES
 from meshpacs.query.reported_images import NO_IMAGES
 
 STUDY_ATTRIBUTES = (
-    *(each.tag for each in ATTRIBUTES if each.level is Level.STUDY and not each.counted),
+    *(
+        attribute.tag
+        for attribute in ATTRIBUTES
+        if attribute.level is Level.STUDY and not attribute.counted
+    ),
     TIMEZONE_OFFSET,
 )
 
-STUDY_DATE, STUDY_TIME = tag_of("StudyDate"), tag_of("StudyTime")
-_IMAGE_TYPE, _SERIES_NUMBER = tag_of("ImageType"), tag_of("SeriesNumber")
+STUDY_DATE = tag_of("StudyDate")
+STUDY_TIME = tag_of("StudyTime")
+_IMAGE_TYPE = tag_of("ImageType")
+_SERIES_NUMBER = tag_of("SeriesNumber")
 
 _ACCESSION = tag_of("AccessionNumber")
 _ACCESSION_ISSUER = tag_of("IssuerOfAccessionNumberSequence")
@@ -95,8 +101,8 @@ def first_values(records: Iterable[Record]) -> Record:
     for record in records:
         for tag, value in study_attributes(record).items():
             if not chosen.get(tag):
-                qualified = (each for each in _QUALIFIES.get(tag, ()) if record.get(each))
-                fits = all(record[each] == chosen[each] for each in qualified)
+                qualified = (other for other in _QUALIFIES.get(tag, ()) if record.get(other))
+                fits = all(record[other] == chosen[other] for other in qualified)
                 chosen[tag] = value if fits else ()
     return chosen
 
@@ -113,7 +119,7 @@ def alternatives(sources: Sequence[tuple[str, Record]], chosen: Record) -> list[
         tags = STUDY_ATTRIBUTES if is_reliable else (_ACCESSION, _ACCESSION_ISSUER)
         values = {tag: record[tag] for tag in tags if record.get(tag)}
         compared = values.keys() - _QUALIFIES.keys()  # a device may give each image its own time
-        if not any(all(values[tag] == each.get(tag) for tag in compared) for each in found):
+        if not any(all(values[tag] == other.get(tag) for tag in compared) for other in found):
             found.append(first_values([values, chosen]))
     return found[1:]
 

@@ -127,7 +127,7 @@ def number_in(text: str) -> float | None:
 
 def moment_in(text: str) -> str | None:
     """The digits of a date or time, which may be incomplete."""
-    is_moment = any(re.fullmatch(each, text) for each in MOMENTS.values())
+    is_moment = any(re.fullmatch(pattern, text) for pattern in MOMENTS.values())
     return re.sub(r"\D", "", text) if is_moment else None
 
 
@@ -167,7 +167,8 @@ class _Parser:
     """
 
     def __init__(self, text: str, places: Sequence[int]) -> None:
-        self._text, self._places = text, places
+        self._text = text
+        self._places = places
         self._token = _TOKEN.search(text)
 
     def peek(self) -> str:
@@ -179,7 +180,8 @@ class _Parser:
 
     def _next(self) -> None:
         assert self._token is not None
-        end, is_value = self._token.end(), self._token.lastgroup == "attribute"
+        end = self._token.end()
+        is_value = self._token.lastgroup == "attribute"
         self._token = (is_value and _VALUE.match(self._text, end)) or _TOKEN.search(self._text, end)
 
     def _skip(self, *texts: str) -> bool:
@@ -256,7 +258,9 @@ class _Parser:
     def _range(self, tag: int | None, low: str, high: str) -> Term:
         if tag is None:
             raise self.error("A range needs an attribute, as in StudyDate:2020..2024.")
-        low, high, vr = low.strip("*"), high.strip("*"), vr_of(tag)
+        low = low.strip("*")
+        high = high.strip("*")
+        vr = vr_of(tag)
         for bound in filter(None, (low, high)):
             if vr in MOMENTS and not re.fullmatch(MOMENTS[vr], bound):
                 raise self.error(DATE_FORMS)

@@ -114,7 +114,7 @@ def read_search(
         # Releases before 0.3.0 compare descriptions with their case (PS3.4 C.2.2.2.1).
         longest = max(described, key=len)
         cases = longest, longest.lower(), longest.upper(), longest.capitalize()
-        shared[DESCRIPTION] = tuple(f"*{each}*" for each in dict.fromkeys(cases))
+        shared[DESCRIPTION] = tuple(f"*{spelling}*" for spelling in dict.fromkeys(cases))
     if referring:
         shared[REFERRER] = name_key(referring)
     if certain:
@@ -130,13 +130,13 @@ def read_search(
         keys.append((PATIENT_NAME, name_key(names)))
     if numbers := [word for word in others if _has_digit(word)]:
         typed = (" ".join(others), *numbers)
-        either_case = tuple(dict.fromkeys(each for t in typed for each in (t, t.upper())))
+        either_case = tuple(dict.fromkeys(spelling for t in typed for spelling in (t, t.upper())))
         keys += [(PATIENT_ID, either_case), (ACCESSION, either_case)]
         if not certain and (possible := tuple(day for word in numbers for day in days[word])):
             keys.append((BIRTH_DATE, possible))
     queries = [shared | dict([key]) for key in keys] if others else [shared]
     asked = tuple(
-        Query(Level.STUDY, tuple(sorted(each.items())), named=named or None) for each in queries
+        Query(Level.STUDY, tuple(sorted(keys.items())), named=named or None) for keys in queries
     )
     return TypedSearch(asked, words, today, described, referring, alone)
 
@@ -169,14 +169,16 @@ def name_key(words: Sequence[str]) -> Value:
     written = max(spellings(longest), key=len)
     pieces = re.split(f"({TRANSLITERATED.pattern})", written, maxsplit=MOST_UMLAUTS)
     choices = ((piece, "") if place % 2 else (piece,) for place, piece in enumerate(pieces))
-    return tuple(f"*{each}*" for each in dict.fromkeys((longest, *map("".join, product(*choices)))))
+    return tuple(
+        f"*{spelling}*" for spelling in dict.fromkeys((longest, *map("".join, product(*choices))))
+    )
 
 
 def is_in_name(word: str, name: str) -> bool:
     """Whether each part of a word begins a part of a name."""
-    known = [part for each in spellings(name) for part in re.split(r"[\s^=-]+", each)]
+    known = [part for spelling in spellings(name) for part in re.split(r"[\s^=-]+", spelling)]
     return all(
-        any(any(_is_one_of(f"{each}*", known)) for each in spellings(part))
+        any(any(_is_one_of(f"{spelling}*", known)) for spelling in spellings(part))
         for part in re.split("-+", word.strip("-"))
     )
 

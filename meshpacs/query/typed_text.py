@@ -102,17 +102,25 @@ def _is_final(text: str) -> bool:
 def _changes(text: str) -> Iterator[tuple[int, int, str]]:
     """Yield the start, end and new text of each token that must be rewritten."""
     groups: list[int | None] = [None]  # the attribute of each open parenthesis
-    tag, at, is_value, after_term = None, 0, False, False
+    tag = None
+    at = 0
+    is_value = False
+    after_term = False
     while token := (is_value and _VALUE.match(text, at)) or _TOKEN.search(text, at):
-        (start, at), kind, is_value = token.span(), token.lastgroup, False
+        start, at = token.span()
+        kind = token.lastgroup
+        is_value = False
         if kind == "minus":
             yield start, at, "-"
             continue
         if kind == "sign" and (named := syntax.tag_named(token["name"])):
-            tag, is_value, after_term = named, True, False
+            tag = named
+            is_value = True
+            after_term = False
             if token["sign"] != ":" or re.match(r"\s*([<>=]|-\d)", text[at:]):
                 at = len(text) - len(text[at:].lstrip())
-            yield start, at, "-" * ("!" in token["sign"]) + token["name"] + ":"
+            negation = "-" if "!" in token["sign"] else ""
+            yield start, at, f"{negation}{token['name']}:"
             continue
         operator = _OPERATORS.get(token[0].lower(), "")
         if operator and token[0] != operator:  # at an end, `or` is a word such as operating room
@@ -144,29 +152,30 @@ def _changes(text: str) -> Iterator[tuple[int, int, str]]:
 def _value(tag: int, text: str, place: int) -> str:
     """Rewrite an attribute's value: lists, ranges, dates and modalities as members read them."""
     vr = syntax.vr_of(tag)
-    if any(syntax.tag_named(each["name"]) for each in _CONDITION_IN_LIST.finditer(text)):
+    if any(syntax.tag_named(match["name"]) for match in _CONDITION_IN_LIST.finditer(text)):
         raise syntax.error_at(place, _SIGNS_IN_LIST)
     if vr in _WHOLE_VRS and re.fullmatch(r"\d+,0*[1-9][\d,]*", text):
         raise syntax.error_at(place, _NUMBER_LIST)
     if vr == "CS":
         values = re.findall(r"[^\s,;\\]+" if tag in ATTRIBUTES else "[^,;]+", text) or [text]
         if tag in ATTRIBUTES:
-            values = [code for each in values for code in _modality(each)]
+            values = [code for value in values for code in _modality(value)]
         return f"({' OR '.join(values)})" if values[1:] else values[0]
     if (vr not in NUMBER_VRS and vr not in ("AS", "DA", "TM")) or text.endswith("*"):
         return text
     text = re.sub(r"\.{3,}", "..", text).rstrip(",;")
     if ".." in text:
-        return "..".join(_single(vr, each) or each for each in text.split("..", 1))
+        return "..".join(_single(vr, bound) or bound for bound in text.split("..", 1))
     if single := _single(vr, text):
         return single
     if text.endswith("+") and (low := _single(vr, text[:-1])):
         return f"{low}.."
     if vr == "TM" and re.fullmatch("[^-]+-[^-]+", text) and re.search("[ap]", text.lower()):
         with suppress(LocalFault):
-            text = "-".join(f"{each // 60 % 24:02}:{each % 60:02}" for each in span_of(text))
+            text = "-".join(f"{minute // 60 % 24:02}:{minute % 60:02}" for minute in span_of(text))
     for dash in re.finditer("-", text):
-        low, high = _single(vr, text[: dash.start()]), _single(vr, text[dash.end() :])
+        low = _single(vr, text[: dash.start()])
+        high = _single(vr, text[dash.end() :])
         if low and high and (vr != "TM" or low <= high):
             return f"{low}..{high}"
     if vr in ("DA", "TM"):
@@ -196,7 +205,8 @@ def _single(vr: str, text: str) -> str:
 def _range(tag: int | None, comparison: str, typed: str, place: int) -> str:
     if tag is None:
         raise syntax.error_at(place, _NO_ATTRIBUTE)
-    vr, step = syntax.vr_of(tag), 1 if ">" in comparison else -1
+    vr = syntax.vr_of(tag)
+    step = 1 if ">" in comparison else -1
     bound = _single(vr, typed)
     if bound and "=" not in comparison:
         bound = _next_moment(vr, bound, step) if vr in syntax.MOMENTS else _next(vr, bound, step)
@@ -223,7 +233,7 @@ def _next_moment(vr: str, bound: str, step: int) -> str:
     if vr == "TM":
         hours, minutes, seconds = map(int, re.findall("..", digits.ljust(6, "0")))
         second = 3600 * hours + 60 * minutes + seconds + step
-        return f"{second // 3600:02}:{second // 60 % 60:02}:{second % 60:02}" * (second >= 0)
+        return f"{second // 3600:02}:{second // 60 % 60:02}:{second % 60:02}" if second >= 0 else ""
     if len(digits) == 4:
         return f"{int(digits) + step:04}"
     if len(digits) == 6:
