@@ -113,7 +113,8 @@ def texts_beyond_ascii(
     reader = ElementReader(
         rewrite(data, transfer_syntax, EXPLICIT_LITTLE, without_pixels), EXPLICIT_LITTLE
     )
-    decoder, found = charset((), default), dict[int, str]()
+    decoder = charset((), default)
+    found = dict[int, str]()
     for element in reader.elements():
         if element.tag == CHARACTER_SET:
             decoder = charset(encoding.character_set_terms(bytes(element.value)), default)

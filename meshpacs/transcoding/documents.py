@@ -4,7 +4,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.transcoding.element_reader import ElementReader
 
-ENCAPSULATED_DOCUMENT, DOCUMENT_LENGTH = 0x00420011, 0x00420015
+ENCAPSULATED_DOCUMENT = 0x00420011
+DOCUMENT_LENGTH = 0x00420015
 
 
 def encapsulated_document(data: bytes | bytearray) -> bytes:

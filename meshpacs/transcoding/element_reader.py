@@ -93,7 +93,8 @@ class ElementReader:
     def _elements(
         self, end: int | None, order: str, *, explicit: bool, top: bool = False
     ) -> Iterator[Element]:
-        limit, plain = len(self._data) if end is None else end, Kind.VALUE
+        limit = len(self._data) if end is None else end
+        plain = Kind.VALUE
         while end is None or self.at < end:
             if top and not self._data[self.at] and self._only_zeros_follow():
                 return
@@ -151,7 +152,8 @@ class ElementReader:
             return tag, vr, _LENGTH[order].unpack_from(self._data, at + 8)[0]
         if vr in SHORT_VRS:
             return tag, vr, length
-        head, left = bytes(self._data[at : at + 8]), limit - at - 8
+        head = bytes(self._data[at : at + 8])
+        left = limit - at - 8
         if header_scanner.has_letters(vr) or header_scanner.has_short_length(
             head, left, order, self._peek
         ):
@@ -174,7 +176,8 @@ class ElementReader:
             raise Refused(
                 Reason.TOO_DEEP, f"Sequences are nested more than {MAX_SEQUENCE_DEPTH} deep."
             )
-        end, order = sequence.end, sequence.order
+        end = sequence.end
+        order = sequence.order
         self.at -= len(sequence.value)
         limit = len(self._data) if end is None else end
         if self._data[self.at : self.at + 4] == header_scanner.ITEM_HEAD:
@@ -217,7 +220,8 @@ class ElementReader:
     def within(self) -> "ElementReader":
         """A reader for the items in the value that was read last, which may be a sequence."""
         reader = ElementReader(self._data, self._syntax)
-        reader.at, reader._depth = self.at, self._depth
+        reader.at = self.at
+        reader._depth = self._depth
         return reader
 
     def read_since(self, start: int) -> memoryview:

@@ -125,7 +125,8 @@ class _Writer:
     def _write_value(self, tag: int, vr: bytes, value: memoryview, order: str) -> None:
         if vr not in encoding.LONG_VRS and len(value) > encoding.MAX_SHORT_VALUE_BYTES:
             # Explicit VR has no room for the length (PS3.5 6.2.2), and UN is always little endian.
-            vr, order = b"UN", self._order
+            vr = b"UN"
+            order = self._order
         odd = len(value) % 2
         self._write_head(tag, vr, len(value) + odd)
         self.out += in_byte_order(vr, value, order, self._order)
@@ -133,7 +134,8 @@ class _Writer:
             self.out += b"\0" if vr in PADDED_WITH_NULL else b" "
 
     def _write_head(self, tag: int, vr: bytes, length: int) -> None:
-        group, number = tag >> 16, tag & 0xFFFF
+        group = tag >> 16
+        number = tag & 0xFFFF
         if not self._explicit or group == 0xFFFE:
             self.out += struct.pack(f"{self._order}HHL", group, number, length)
         elif vr in encoding.LONG_VRS:

@@ -126,7 +126,8 @@ class FrameIndex:
         self._record = scanner.run(DESCRIPTION, transfer_syntax)
         if scanner.pixels is None:
             raise Refused(Reason.MALFORMED, "The instance has no pixels.", "Retrieve it whole.")
-        self._syntax, self._size = transfer_syntax, size
+        self._syntax = transfer_syntax
+        self._size = size
         self._pixels = scanner.pixels
         self.count = self._number(0x00280008, 1) or 1
         """Number of frames."""
@@ -191,8 +192,10 @@ class FrameIndex:
             )
         big_endian = pixels.vr if pixels.order == ">" and pixels.vr in WORDS else b""
         unit = 8 * struct.calcsize(WORDS[big_endian]) if big_endian else 8
-        first, after = index * bits, (index + 1) * bits
-        start, end = first // unit * unit, -(-after // unit) * unit
+        first = index * bits
+        after = (index + 1) * bits
+        start = first // unit * unit
+        end = -(-after // unit) * unit
         return Frame(
             ((pixels.start + start // 8, (end - start) // 8),),
             first - start,

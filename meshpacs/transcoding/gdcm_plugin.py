@@ -34,10 +34,11 @@ def decode_frame(source: bytes, runner: "DecodeRunner") -> bytearray:
     Raises:
         ValueError: GDCM cannot decode it, or would invent a part of it.
     """
-    pixels, header = _decoded(source, runner), jpeg_header(source)
+    pixels = _decoded(source, runner)
+    header = jpeg_header(source)
     if runner.transfer_syntax not in JPEG_LS and header and (end := source.rfind(END)) > 0:
         # If the data end early, GDCM only prints a warning, and fills the rest with medium grey.
-        # Further bytes change such a frame, and no whole one.
+        # Appending bytes changes the pixels of such a frame, but not those of a complete one.
         last = int.from_bytes(pixels[-2 if header.bits > 8 else -1 :], "little")
         is_grey = last % (1 << header.bits) == 1 << header.bits - 1
         if is_grey and _decoded(source[:end] + b"\x55" * 64 + END, runner) != pixels:
@@ -49,7 +50,8 @@ def _decoded(source: bytes, runner: "DecodeRunner") -> bytearray:
     import gdcm
 
     runner.set_option("planar_configuration", 0)  # the attribute says nothing here (PS3.5 8.2.1)
-    syntax, bits = runner.transfer_syntax, runner.bits_stored
+    syntax = runner.transfer_syntax
+    bits = runner.bits_stored
     if syntax in JPEG_LS:
         bits = runner.get_option("jls_precision", bits)
         if bits in (6, 7):

@@ -95,7 +95,8 @@ LENGTH = struct.Struct("<Q")
 DESCRIPTOR_TYPE = "descriptor"
 """A media type for `Rendering` that requests a descriptor of the picture (`descriptor.py`)."""
 
-DESCRIPTOR_KIND, DESCRIPTOR_BYTES = b"\x01", 250
+DESCRIPTOR_KIND = b"\x01"
+DESCRIPTOR_BYTES = 250
 
 PICTURE_FORMATS = {"image/jpeg": "JPEG", "image/png": "PNG", "image/gif": "GIF"}
 """Media types of pictures, and Pillow's names of them."""

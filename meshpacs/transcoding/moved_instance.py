@@ -54,7 +54,8 @@ def moved(
 
 def _study_tags(data: bytes, transfer_syntax: str) -> set[int]:
     data = inflate(data, transfer_syntax)
-    reader, tags = ElementReader(data, transfer_syntax), set()
+    reader = ElementReader(data, transfer_syntax)
+    tags = set()
     for element in reader.elements():
         reader.skip(element)
         tag = element.tag

@@ -23,7 +23,9 @@ from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_BIG, EXPLICIT_LITTLE, IMPLICIT_LITTLE
 from meshpacs.transcoding.element_reader import ElementReader, Kind
 
-INSTITUTION, BIRTH_DATE, SEX = 0x0008_0080, 0x0010_0030, 0x0010_0040
+INSTITUTION = 0x0008_0080
+BIRTH_DATE = 0x0010_0030
+SEX = 0x0010_0040
 
 READ = frozenset({INSTITUTION, PATIENT_NAME, PATIENT_ID, ISSUER_OF_PATIENT_ID, BIRTH_DATE})
 
@@ -88,12 +90,16 @@ def read_patient(head: bytes, *, whole: bool, default: str) -> PatientHead | Non
     meta = read_file_meta(head, whole=whole)
     if meta is None:
         return None
-    data, syntax = memoryview(head)[meta.offset :], meta.transfer_syntax
+    data = memoryview(head)[meta.offset :]
+    syntax = meta.transfer_syntax
     if syntax in DEFLATED_SYNTAXES:
-        data, syntax = memoryview(_inflate_beginning(data)), EXPLICIT_LITTLE
+        data = memoryview(_inflate_beginning(data))
+        syntax = EXPLICIT_LITTLE
     reader = ElementReader(data, syntax, beginning=True)
-    decoder, found = charset((), default), dict.fromkeys(READ, "")
-    at, place = 0, None
+    decoder = charset((), default)
+    found = dict.fromkeys(READ, "")
+    at = 0
+    place = None
     try:
         for element in reader.elements():
             if element.kind is Kind.CUT and element.tag <= SEX and not whole:
@@ -170,7 +176,8 @@ def with_issuer(pieces: Iterator[bytes], issuer: str, default: str) -> Iterator[
     Raises:
         Refused: see `read_patient` and `PatientHead.with_issuer`.
     """
-    reader, found = PatientReader(default), None
+    reader = PatientReader(default)
+    found = None
     while found is None:
         found = reader.read(next(pieces, None))
     missing = found.patient.number and not found.patient.issuer

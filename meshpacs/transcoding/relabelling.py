@@ -134,7 +134,8 @@ def restored(data: bytes, syntax: str, codec: str, *, header: Record, issuer: st
     If those values have no Issuer of Patient ID, it gets `issuer`.
     """
     found = corrections.elements_in_utf_8(data, syntax, {ORIGINAL_ATTRIBUTES}, codec)
-    new, other_items = {CHARACTER_SET: found[CHARACTER_SET]}, b""
+    new = {CHARACTER_SET: found[CHARACTER_SET]}
+    other_items = b""
     for item in corrections.read_items(_value(found, ORIGINAL_ATTRIBUTES)):
         if _value(item, MODIFYING_SYSTEM).startswith(_study_mark(header).encode()):
             for original in corrections.read_items(_value(item, MODIFIED_ATTRIBUTES)):
@@ -152,7 +153,7 @@ def with_patient(data: bytes, syntax: str, codec: str, *, patient: Record) -> by
     found = corrections.elements_in_utf_8(data, syntax, {OTHER_PATIENT_IDS}, codec)
     new = _patient_elements(patient)
     items = corrections.read_items(_value(found, OTHER_PATIENT_IDS))
-    others = (each for each in items if _value(each, PATIENT_ID) != _value(new, PATIENT_ID))
+    others = (item for item in items if _value(item, PATIENT_ID) != _value(new, PATIENT_ID))
     new[OTHER_PATIENT_IDS] = b"SQ", b"".join(map(corrections.write_item, others))
     return _applied(data, syntax, new, codec)
 

@@ -18,11 +18,18 @@ NEAR_LOSSLESS = uids.SYNTAX_KEYWORDS["JPEGLSNearLossless"]
 CODESTREAM = b"\xff\x4f\xff\x51"
 """The first bytes of a JPEG 2000 codestream: SOC and SIZ."""
 
-CODING_STYLE, SCAN, JFIF, ADOBE = 0x52, 0xDA, 0xE0, 0xEE
-"""Marker segments: COD of JPEG 2000; SOS, APP0 and APP14 of JPEG."""
+# Marker segments: COD of JPEG 2000; SOS, APP0 and APP14 of JPEG.
+CODING_STYLE = 0x52
+SCAN = 0xDA
+JFIF = 0xE0
+ADOBE = 0xEE
 
-BASELINE, EXTENDED, PROGRESSIVE, LOSSLESS, JPEG_LS = 0xC0, 0xC1, 0xC2, 0xC3, 0xF7
-"""Markers of frame headers (ITU-T T.81 table B.1, T.87 C.1.1)."""
+# Markers of frame headers (ITU-T T.81 table B.1, T.87 C.1.1).
+BASELINE = 0xC0
+EXTENDED = 0xC1
+PROGRESSIVE = 0xC2
+LOSSLESS = 0xC3
+JPEG_LS = 0xF7
 
 HEAD_BYTES = 256 * 1024
 """Bytes of a JPEG 2000 codestream in which its coding style is sought."""
@@ -73,7 +80,8 @@ def jpeg_2000_header(frame: bytes) -> StreamHeader | None:
     if start < 0 or len(style := segment(stream, CODING_STYLE)) < 5 or len(stream) < 43:
         return None
     right, bottom, left, top, samples, depth = struct.unpack_from(">4L16xHB", stream, 8)
-    bits, is_transformed = (depth & 0x7F) + 1, bool(style[4])
+    bits = (depth & 0x7F) + 1
+    is_transformed = bool(style[4])
     return StreamHeader(bottom - top, right - left, samples, bits, 0, depth > 0x7F, is_transformed)
 
 

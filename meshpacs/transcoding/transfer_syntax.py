@@ -124,7 +124,8 @@ FORMAT = {
 }  # fmt: skip
 """The numbers that a compressed stream can contradict."""
 
-NUMBER_OF_FRAMES, LOSSY_IMAGE_COMPRESSION = 0x00280008, 0x00282110
+NUMBER_OF_FRAMES = 0x00280008
+LOSSY_IMAGE_COMPRESSION = 0x00282110
 OFFSET_TABLES = (0x7FE00001, 0x7FE00002, 0x7FE00003)
 """Extended Offset Table, its lengths, and the total length of encapsulated pixels."""
 
@@ -192,7 +193,8 @@ def decode_frame(data: bytes, source: str, check: CheckSize = check_size) -> byt
         reader = ElementReader(data, source)
         item = next(_compressed_images(reader, reader.elements(), 0)).parse()
         check(size := _frame_size(item))
-        described, bits = item.PhotometricInterpretation, item.BitsAllocated
+        described = item.PhotometricInterpretation
+        bits = item.BitsAllocated
         item.NumberOfFrames = _frame_count(item)
         decoder, options = frame_decoder(item, source)
         if described.startswith("YBR_FULL"):
@@ -285,7 +287,8 @@ def _compressed_images(
 def _first_frame(item: "Dataset") -> bytes:
     from pydicom.encaps import get_frame
 
-    table, lengths = item.get("ExtendedOffsetTable"), item.get("ExtendedOffsetTableLengths")
+    table = item.get("ExtendedOffsetTable")
+    lengths = item.get("ExtendedOffsetTableLengths")
     return get_frame(
         item[PIXEL_DATA].value,
         0,
@@ -308,11 +311,14 @@ def _decode_pixels(item: "Dataset", source: str, check: CheckSize) -> dict[int, 
     complete_description(item)
     described = {keyword: item.get(keyword) for keyword in FORMAT}
     decoder, options = frame_decoder(item, source)
-    size, count = _frame_size(item), _frame_count(item)
-    bits, samples = item.BitsAllocated, item.SamplesPerPixel
+    size = _frame_size(item)
+    count = _frame_count(item)
+    bits = item.BitsAllocated
+    samples = item.SamplesPerPixel
     check(size * count)
     pixels = bytearray(size * count + size * count % 2)
-    number, fits = 0, item.BitsStored > described["BitsStored"]
+    number = 0
+    fits = item.BitsStored > described["BitsStored"]
     for number, frame in enumerate(_frames(item, decoder, options), 1):
         if number > count:
             raise Refused(Reason.MALFORMED, f"It has more than its {count} frames.")
@@ -322,7 +328,8 @@ def _decode_pixels(item: "Dataset", source: str, check: CheckSize) -> dict[int, 
     if number != count:
         raise Refused(Reason.TRUNCATED, f"It has {number} of its {count} frames.")
     if fits and bits == described["BitsAllocated"]:  # many encoders only round the bits up
-        item.BitsStored, item.HighBit = described["BitsStored"], described["HighBit"]
+        item.BitsStored = described["BitsStored"]
+        item.HighBit = described["HighBit"]
     changes: dict[int, NewElement | None] = dict.fromkeys(OFFSET_TABLES)
     changes[PIXEL_DATA] = b"OB" if bits == 8 else b"OW", pixels
     changes[0x00280004] = b"CS", item.PhotometricInterpretation.encode("ascii")
@@ -387,7 +394,8 @@ def frame_decoder(item: "Dataset", source: str) -> tuple["Decoder", dict[str, An
     from pydicom.pixels.decoders.base import get_decoder
     from pydicom.uid import UID
 
-    decoder, plugin = get_decoder(UID(source)), PLUGINS.get(source, "")
+    decoder = get_decoder(UID(source))
+    plugin = PLUGINS.get(source, "")
     if plugin == GDCM and GDCM not in decoder.available_plugins:
         decoder.add_plugin(GDCM, ("meshpacs.transcoding.gdcm_plugin", "decode_frame"))
     lossy_jpeg = source in LOSSY_JPEG
@@ -437,7 +445,8 @@ def _follow_bits(item: "Dataset", stream: StreamHeader) -> dict[str, int]:
     has_overlay = any(tag in item and item[tag].value for tag in OVERLAY_BITS)
     has_all_bits = stream.marker == LOSSLESS or has_overlay
     if stream.bits > (item.BitsAllocated if has_all_bits else item.BitsStored):
-        item.BitsStored, item.HighBit = stream.bits, stream.bits - 1
+        item.BitsStored = stream.bits
+        item.HighBit = stream.bits - 1
         if stream.bits > item.BitsAllocated:
             item.BitsAllocated = 16 if stream.bits <= 16 else 32
     elif stream.bits <= item.BitsStored and "HighBit" in item:  # its values begin at bit 0
@@ -452,4 +461,5 @@ def _follow_bits(item: "Dataset", stream: StreamHeader) -> dict[str, int]:
     if stream.bits == 8 < item.BitsAllocated:
         is_signed = item.PixelRepresentation and item.BitsStored <= 8
         return {"bits_allocated": 8, "bits_stored": 8, "pixel_representation": int(is_signed)}
-    return {"bits_stored": max(stream.bits, item.BitsStored)}  # or GDCM would clear the others
+    # GDCM clears the bits above Bits Stored, so that must cover all bits of the stream.
+    return {"bits_stored": max(stream.bits, item.BitsStored)}

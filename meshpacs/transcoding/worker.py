@@ -114,7 +114,8 @@ def serve_jobs(
     `imports` are the modules that `run` would import late. A process `for_chunks` reads no data
     sets.
     """
-    jobs, answers = sys.stdin.buffer, os.fdopen(os.dup(1), "wb", ANSWER_BUFFER_BYTES)
+    jobs = sys.stdin.buffer
+    answers = os.fdopen(os.dup(1), "wb", ANSWER_BUFFER_BYTES)
     null = os.open(os.devnull, os.O_WRONLY)
     for stream in (1, 2):
         os.dup2(null, stream)
@@ -184,7 +185,8 @@ def _memory_meter() -> MemoryMeter:
     try:
         import resource
 
-        page_bytes, statm = resource.getpagesize(), os.open("/proc/self/statm", os.O_RDONLY)
+        page_bytes = resource.getpagesize()
+        statm = os.open("/proc/self/statm", os.O_RDONLY)
     except (ImportError, OSError):
         return lambda: None
     return lambda: int(os.pread(statm, 64, 0).split()[0]) * page_bytes

@@ -223,7 +223,8 @@ class DecoderPool:
         `idle_s` is the time after which the command ends by itself.
         """
         self._reuse_s = idle_s - ENDING_S
-        self._command, self._timeout_s = command or COMMAND, timeout_s or limits.DECODE_TIMEOUT_S
+        self._command = command or COMMAND
+        self._timeout_s = timeout_s or limits.DECODE_TIMEOUT_S
         self._processes = trio.CapacityLimiter(limits.MAX_DECODERS)
         self._idle: dict[trio.Process, float] = {}
         """The processes without a job, each with the time since when, by trio's clock."""

@@ -13,7 +13,9 @@ from meshpacs.transcoding.jobs import DESCRIPTOR_KIND
 
 Values = NDArray[np.float64]
 
-THUMBNAIL, CELLS, DIRECTIONS = 11, 4, 8
+THUMBNAIL = 11
+CELLS = 4
+DIRECTIONS = 8
 
 SIDE = 64
 """Side in pixels of the square to which the body is scaled."""
@@ -34,7 +36,7 @@ def describe(picture: Image.Image) -> bytes:
     body = grey.convert("F").resize((SIDE, SIDE), Image.Resampling.BILINEAR, _body(grey))
     thumbnail = body.resize((THUMBNAIL, THUMBNAIL), Image.Resampling.BILINEAR)
     parts = np.asarray(thumbnail, float), _edges(np.asarray(body, float))
-    values = np.concatenate([_normalised(each.ravel()) for each in parts])
+    values = np.concatenate([_normalised(part.ravel()) for part in parts])
     return DESCRIPTOR_KIND + bytes(np.clip(np.rint(values * SCALE), -127, 127).astype(np.int8).data)
 
 

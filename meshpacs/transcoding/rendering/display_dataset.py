@@ -34,11 +34,12 @@ class DisplayDataset(Dataset):
     def __init__(self, data: bytes) -> None:
         """`data` is in explicit little endian."""
         elements = {
-            each.tag: each for each in data_element_generator(io.BytesIO(data), False, True)
+            element.tag: element
+            for element in data_element_generator(io.BytesIO(data), False, True)
         }
         super().__init__(elements)
         self.set_original_encoding(False, True, default_encoding)
-        self._by_number = {int(tag): each for tag, each in elements.items()}
+        self._by_number = {int(tag): element for tag, element in elements.items()}
 
     def get(self, key: Any, default: Any = None) -> Any:
         if key in keyword_dict:

@@ -34,7 +34,8 @@ def displayed_frame(image: Dataset, index: int, rendering: Rendering) -> Pixels:
     Raises:
         Refused: its kind of colour is not supported.
     """
-    source, number = rendering.source, rendering.frames[index]
+    source = rendering.source
+    number = rendering.frames[index]
     frame, colours = _decoded(image, index, source)
     if frame.dtype.kind != "f":
         first_bit = _first_bit(image) if source in PLAIN_SYNTAXES else 0
@@ -83,7 +84,7 @@ def _decoded(image: Dataset, index: int, source: str) -> tuple[NDArray[Any], str
 
 def _palette_colours(image: Dataset, values: NDArray[Any]) -> Pixels:
     """Look colours up (PS3.3 C.7.6.3.1.5 and C.7.9.2)."""
-    count, first, bits = (int(each) for each in image[PALETTE].value)
+    count, first, bits = (int(value) for value in image[PALETTE].value)
     count = count or 1 << 16
     index = np.clip(values.astype(np.int32) - first, 0, count - 1)
     if PALETTE_DATA[0] in image:
@@ -163,7 +164,7 @@ def _packed_overlay(image: Dataset, group: int, number: int) -> NDArray[np.bool_
     if plane.size < rows * columns:
         return drawn
     origin = image[group, 0x0050].value if (group, 0x0050) in image else (1, 1)
-    top, left = (int(each) - 1 for each in origin)
+    top, left = (int(value) - 1 for value in origin)
     target = drawn[max(0, top) : max(0, top + rows), max(0, left) : max(0, left + columns)]
     shown = plane.reshape(rows, columns)[max(0, -top) :, max(0, -left) :]
     target |= shown[: target.shape[0], : target.shape[1]]

@@ -37,9 +37,9 @@ def frame_macro(image: Dataset, number: int, macro: str) -> Dataset:
 
 
 def _functional_groups(image: Dataset, number: int) -> Iterator[Dataset]:
-    each = image.get("PerFrameFunctionalGroupsSequence") or []
-    if number <= len(each):
-        yield each[number - 1]
+    per_frame = image.get("PerFrameFunctionalGroupsSequence") or []
+    if number <= len(per_frame):
+        yield per_frame[number - 1]
     yield from image.get("SharedFunctionalGroupsSequence") or []
 
 
@@ -102,7 +102,7 @@ class _Mapping:
         """Apply the modality LUT or rescaling (PS3.3 C.11.1)."""
         if tables := self._transformation.get("ModalityLUTSequence"):
             return _look_up(tables[0], values)[0]
-        slope, intercept = (numbers_of(self._transformation, each) for each in RESCALING)
+        slope, intercept = (numbers_of(self._transformation, keyword) for keyword in RESCALING)
         if slope is None or intercept is None:  # the window would show other values
             raise Refused(Reason.MALFORMED, "Its Rescale Slope or Intercept is not a number.")
         return values * np.float64(sum(slope[:1]) or 1) + sum(intercept[:1])
@@ -149,7 +149,8 @@ def _look_up(item: Dataset, values: Values) -> tuple[Values, int]:
 
 
 def _stored_window(voi: Dataset) -> Window | None:
-    center, width = first_number(voi, "WindowCenter"), first_number(voi, "WindowWidth")
+    center = first_number(voi, "WindowCenter")
+    width = first_number(voi, "WindowWidth")
     if center is None or width is None or width <= 0:
         return None
     function = voi.get("VOILUTFunction")

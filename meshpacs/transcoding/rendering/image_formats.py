@@ -89,7 +89,7 @@ def _cut(shown: Pixels, region: Region) -> Pixels:
 def _aspect(image: Dataset, number: int) -> float:
     """Height of a pixel divided by its width."""
     measures = frame_macro(image, number, "PixelMeasuresSequence")
-    spacings = (numbers_of(measures, each) or numbers_of(image, each) for each in SPACINGS)
+    spacings = (numbers_of(measures, keyword) or numbers_of(image, keyword) for keyword in SPACINGS)
     for pair in (numbers_of(image, "PixelAspectRatio"), *spacings):
         if pair and len(pair) == 2 and min(pair) > 0:
             return pair[0] / pair[1]

@@ -68,6 +68,7 @@ def _in_srgb(photo: Image.Image) -> Image.Image:
         photo = Image.alpha_composite(white, photo.convert("RGBA")).convert("RGB")
     if profile:
         with suppress(ImageCms.PyCMSError):  # the colours then stay as they are
-            own, srgb = io.BytesIO(profile), ImageCms.createProfile("sRGB")
+            own = io.BytesIO(profile)
+            srgb = ImageCms.createProfile("sRGB")
             photo = ImageCms.profileToProfile(photo, own, srgb, outputMode="RGB") or photo
     return photo.convert("RGB")
