@@ -21,8 +21,11 @@ MONTHS = (
 
 RELATIVE = {"yesterday": -1, "today": 0, "tomorrow": 1, "gestern": -1, "heute": 0, "morgen": 1}
 
-_DAY, _MONTH, _NAME = r"(?P<day>\d\d?)", r"(?P<month>\d\d?)", r"(?P<month>[^\W\d]{3,9})\.?"
-_YEAR, _ORDINAL = r"(?P<year>\d{4}|\d\d)", r"(?:\.|st|nd|rd|th)?"
+_DAY = r"(?P<day>\d\d?)"
+_MONTH = r"(?P<month>\d\d?)"
+_NAME = r"(?P<month>[^\W\d]{3,9})\.?"
+_YEAR = r"(?P<year>\d{4}|\d\d)"
+_ORDINAL = r"(?:\.|st|nd|rd|th)?"
 _FORMS = (
     r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
     r"(?P<day>\d\d)(?P<month>\d\d)(?P<year>(?:1[89]|2[0-9])\d\d)",
@@ -57,7 +60,8 @@ def possible_days(text: str, years: range = range(FIRST_YEAR, 10_000)) -> tuple[
 def _days(written: re.Match[str] | None) -> Iterator[date]:
     if written is None:
         return
-    year, month = written["year"], written["month"]
+    year = written["year"]
+    month = written["month"]
     named = (number for number, names in enumerate(MONTHS, 1) if f" {month}" in f" {names}")
     number = int(month) if month.isdecimal() else next(named, 0)
     for century in ("20", "19") if len(year) == 2 else ("",):

@@ -43,4 +43,4 @@ def read_words(text: str) -> tuple[str, ...]:
 
 def write_list(entries: Iterable[str], separator: str = ", ") -> str:
     """A text that `read_list` reads as these entries."""
-    return separator.join(f'"{each}"' if set(each) & {*",;"} else each for each in entries)
+    return separator.join(f'"{entry}"' if set(entry) & {*",;"} else entry for entry in entries)

@@ -17,7 +17,8 @@ def read_number(number: str, within: str = "", *, strict: bool = True) -> float:
         LocalFault: with `strict`, the point or comma may also separate thousands.
         ValueError: it is no number.
     """
-    decimal, whole = number.replace(",", "."), re.sub("[.,]", "", number)
+    decimal = number.replace(",", ".")
+    whole = re.sub("[.,]", "", number)
     if has_group(number) and number.endswith(",000"):
         return float(whole)
     if has_group(number) and strict:

@@ -37,14 +37,17 @@ class SpeedLimit(Frozen):
 
     def __str__(self) -> str:
         number = f"{self.bytes_s / 125_000:f}".rstrip("0").rstrip(".")
-        number += "0" * has_group(number)
+        if has_group(number):  # 1.125 could be read as 1125
+            number += "0"
         speed = "unlimited" if self.bytes_s == math.inf else f"{number} Mbit/s"
         return f"{self.hours} {speed}".removeprefix("daily ")
 
 
 def speed_at(limits: Iterable[SpeedLimit], weekday: int, minute: int) -> float:
     """Bytes per second by the first limit that applies; infinity if none does."""
-    return next((each.bytes_s for each in limits if each.hours.applies(weekday, minute)), math.inf)
+    return next(
+        (limit.bytes_s for limit in limits if limit.hours.applies(weekday, minute)), math.inf
+    )
 
 
 def clean_limits(text: str) -> tuple[str, ...]:
@@ -95,7 +98,7 @@ def _read(text: str, *, strict: bool = False) -> Iterator[SpeedLimit]:
     parts[-1] += after
     for part, speed in zip(parts, speeds, strict=True):
         bytes_s = _bytes_s(text, speed, strict=strict)
-        yield from (SpeedLimit(each, bytes_s) for each in read_hours(part, strict=strict))
+        yield from (SpeedLimit(hours, bytes_s) for hours in read_hours(part, strict=strict))
 
 
 def _bytes_s(text: str, speed: re.Match[str], *, strict: bool) -> float:

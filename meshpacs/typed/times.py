@@ -29,11 +29,13 @@ def clock_time(text: str) -> str:
     found = _TIME.fullmatch(_NAMED.get(text, text))
     if found is None:
         return ""
-    hour, minute, second = int(found["hour"]), int(found["minute"] or 0), found["second"]
+    hour = int(found["hour"])
+    minute = int(found["minute"] or 0)
+    second = found["second"]
     if found["suffix"].startswith(("a", "p")):
         if not 1 <= hour <= 12:
             return ""
-        hour = hour % 12 + 12 * found["suffix"].startswith("p")
+        hour = hour % 12 + (12 if found["suffix"].startswith("p") else 0)
     if minute > 59 or 60 * hour + minute > DAY_MINUTES:
         return ""
     return f"{hour:02}:{minute:02}" + (f":{second}" if second else "")

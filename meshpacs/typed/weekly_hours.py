@@ -74,7 +74,7 @@ def clean_hours(text: str) -> tuple[str, ...]:
         LocalFault: they cannot be read, or can mean different things.
     """
     parts = read_list(text, ";")
-    return tuple(str(each) for part in parts for each in read_hours(part, strict=True))
+    return tuple(str(hours) for part in parts for hours in read_hours(part, strict=True))
 
 
 def read_hours(text: str, *, strict: bool = False) -> tuple[Hours, ...]:
@@ -86,12 +86,14 @@ def read_hours(text: str, *, strict: bool = False) -> tuple[Hours, ...]:
     Raises:
         LocalFault: a word is no day or time, or it is unclear which hours belong to which days.
     """
-    gaps, spans = (parts := _HOURS.split(_with_hyphens(text)))[::2], parts[1::2]
+    gaps = (parts := _HOURS.split(_with_hyphens(text)))[::2]
+    spans = parts[1::2]
     *before, after = map(days_of, gaps)
     if spans and after and not before[0]:  # `8-18 mon-fri`
         if spans[1:] or (strict and re.match(r" ?(,|and\b)", gaps[1])):
             raise _ambiguous(text)
-        before, after = [after], frozenset()
+        before = [after]
+        after = frozenset()
     if strict and any(map(_is_two_groups, gaps if spans else ())):
         raise _ambiguous(text)
     found = [Hours()]
@@ -100,7 +102,8 @@ def read_hours(text: str, *, strict: bool = False) -> tuple[Hours, ...]:
         if strict and not days and _may_be_afternoon(span, found[-1]):
             raise _before_noon(span)
         found.append(hours)
-    return (*found[1:], *[Hours(after)] * bool(after)) or (Hours(),)
+    whole_days = [Hours(after)] if after else []
+    return (*found[1:], *whole_days) or (Hours(),)
 
 
 def _may_be_afternoon(span: str, earlier: Hours) -> bool:
@@ -144,8 +147,8 @@ def span_of(text: str) -> tuple[int, int]:
     """
     first, last = text.lower().split("-")
     begin, end = _minutes(first), _minutes(last)
-    has_half = [re.search("[ap]|noon", each) for each in (first, last)]
-    is_open = [re.fullmatch(r"(0?[1-9]|1[0-2])([:.]\d\d)? ?", each) for each in (first, last)]
+    has_half = [re.search("[ap]|noon", time) for time in (first, last)]
+    is_open = [re.fullmatch(r"(0?[1-9]|1[0-2])([:.]\d\d)? ?", time) for time in (first, last)]
     half = DAY_MINUTES // 2
     if is_open[0] and has_half[1] and first[0] != "0":  # `2-6pm` begins at 14:00, `8-6pm` at 8:00
         begin = (end - ((end - begin) % half or half)) % DAY_MINUTES
