@@ -32,7 +32,8 @@ def unchecked(name: str, *arguments: Any, returns: Any) -> Any:
     """Like `function`, for a Windows function that reports errors in another way."""
     library, _, symbol = name.partition(".")
     found = _library(library)[symbol]
-    found.argtypes, found.restype = arguments, returns
+    found.argtypes = arguments
+    found.restype = returns
     return found
 
 

@@ -14,10 +14,15 @@ assert sys.platform == "win32"
 
 from meshpacs.windows.api import close_handle, function, this_process, unchecked  # noqa: E402
 
-OWNER, DACL, PROTECTED_DACL = 0x1, 0x4, 0x8000_0000
+OWNER = 0x1
+DACL = 0x4
+PROTECTED_DACL = 0x8000_0000
 FILE_OBJECT = SDDL_REVISION = TOKEN_USER = 1
 TOKEN_QUERY = 0x8
-GENERIC_WRITE, SHARE_ALL, OPEN_EXISTING, BACKUP_SEMANTICS = 0x4000_0000, 0x7, 3, 0x0200_0000
+GENERIC_WRITE = 0x4000_0000
+SHARE_ALL = 0x7
+OPEN_EXISTING = 3
+BACKUP_SEMANTICS = 0x0200_0000
 
 CANNOT_FLUSH = frozenset({1, 5, 32, 50, 87})
 """Error codes: invalid function, access denied, sharing violation, unsupported, bad parameter."""
@@ -59,7 +64,8 @@ def _freed(pointer: Pointer) -> Iterator[Pointer]:
 @cache
 def current_user() -> str:
     """The SID of this process's user."""
-    token, user = HANDLE(), (LPVOID * 32)()  # a pointer to the SID, which follows it
+    token = HANDLE()
+    user = (LPVOID * 32)()  # a pointer to the SID, which follows it
     _open_token(this_process(), TOKEN_QUERY, byref(token))
     try:
         _token_value(token, TOKEN_USER, user, ctypes.sizeof(user), byref(DWORD()))

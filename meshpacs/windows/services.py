@@ -17,18 +17,33 @@ from meshpacs.windows.api import function, this_process  # noqa: E402
 from meshpacs.windows.sddl import SERVICE_NAME  # noqa: E402
 from meshpacs.windows.service_state import ACCOUNT, ServiceState, State  # noqa: E402
 
-CONNECT, CREATE_SERVICE = 0x1, 0x2
-QUERY, ALL_ACCESS = 0x5, 0xF01FF
-OWN_PROCESS, AUTO_START, ERROR_NORMAL = 0x10, 2, 1
-DESCRIPTION, FAILURE_ACTIONS, DELAYED_START, FAILURE_ACTIONS_FLAG = 1, 2, 3, 4
-SID_TYPE, PRIVILEGES, PRESHUTDOWN_INFO = 5, 6, 7
+CONNECT = 0x1
+CREATE_SERVICE = 0x2
+QUERY = 0x5
+ALL_ACCESS = 0xF01FF
+OWN_PROCESS = 0x10
+AUTO_START = 2
+ERROR_NORMAL = 1
+DESCRIPTION = 1
+FAILURE_ACTIONS = 2
+DELAYED_START = 3
+FAILURE_ACTIONS_FLAG = 4
+SID_TYPE = 5
+PRIVILEGES = 6
+PRESHUTDOWN_INFO = 7
 RESTART = UNRESTRICTED = 1
-STOP, INTERROGATE, PRESHUTDOWN = 1, 4, 15
+STOP = 1
+INTERROGATE = 4
+PRESHUTDOWN = 15
 ACCEPT_STOP_AND_PRESHUTDOWN = 0x101
 """A service that accepts SHUTDOWN instead gets about 5 s, whatever it asks for."""
-NO_ERROR, NOT_IMPLEMENTED = 0, 120
-INVALID_LEVEL, DOES_NOT_EXIST, OWN_ERROR = 124, 1060, 1066
-EXTENDED_LIMITS, KILL_ON_JOB_CLOSE = 9, 0x2000
+NO_ERROR = 0
+NOT_IMPLEMENTED = 120
+INVALID_LEVEL = 124
+DOES_NOT_EXIST = 1060
+OWN_ERROR = 1066
+EXTENDED_LIMITS = 9
+KILL_ON_JOB_CLOSE = 0x2000
 
 RESTART_MS = 5_000
 HINTS_MS = {State.STARTING: 120_000, State.STOPPING: 30_000}
@@ -123,7 +138,8 @@ def may_change() -> bool:
 
 def query() -> ServiceState | None:
     """The state of the service; None if it is not installed. Every user may ask."""
-    status, config = _Status(), (DWORD * 2048)()  # QUERY_SERVICE_CONFIGW has at most 8 KiB
+    status = _Status()
+    config = (DWORD * 2048)()  # QUERY_SERVICE_CONFIGW has at most 8 KiB
     try:
         with _service(QUERY) as service:
             _query_status(service, 0, byref(status), ctypes.sizeof(status), byref(DWORD()))
@@ -191,14 +207,16 @@ def serve(load: Callable[[], Callable[[Event], None]]) -> None:
     30 s. So `load`, which imports and returns the work, runs after the first report. All processes
     that the work starts end with this one, even if this one is killed.
     """
-    stopping, handles = Event(), []
+    stopping = Event()
+    handles = []
 
     def report(state: State, *, failed: bool = False) -> None:
         status = _Status(OWN_PROCESS, state.value, error=OWN_ERROR * failed, own_error=failed)
         if state is State.RUNNING:
             status.accepted = ACCEPT_STOP_AND_PRESHUTDOWN
         elif state in HINTS_MS:
-            status.step, status.wait_ms = 1, HINTS_MS[state]
+            status.step = 1
+            status.wait_ms = HINTS_MS[state]
         _set_status(handles[0], byref(status))
 
     @_Handler
@@ -214,7 +232,8 @@ def serve(load: Callable[[], Callable[[Event], None]]) -> None:
         failed = True
         try:
             report(State.STARTING)
-            job, limits = _create_job(None, None), _JobLimits(flags=KILL_ON_JOB_CLOSE)
+            job = _create_job(None, None)
+            limits = _JobLimits(flags=KILL_ON_JOB_CLOSE)
             _limit_job(job, EXTENDED_LIMITS, byref(limits), ctypes.sizeof(limits))
             _join_job(job, this_process())
             work = load()
