@@ -27,7 +27,8 @@ class Gossip(SearchProtocol):
             node.after(self.round_s, self.tell, query, hops, rounds - 1)
 
     def receive(self, node, message):
-        query, hops = message.query, message.data
+        query = message.query
+        hops = message.data
         if message.kind == "hit":
             node.found(query, message.sender, hops)
         elif query not in node.state.seen and node.number != query.origin:

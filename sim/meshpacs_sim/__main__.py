@@ -130,7 +130,9 @@ def _describe_faults(run: FaultRun) -> str:
 def _summarize_faults(table: Path | None, runs: list[FaultRun]) -> str:
     if table is not None:
         table.write_text("".join(_rows(runs)), encoding="utf-8")
-    faults, runs_with, statuses = Counter[str](), Counter[str](), Counter[str]()
+    faults = Counter[str]()
+    runs_with = Counter[str]()
+    statuses = Counter[str]()
     for run in runs:
         faults += run.faults
         runs_with.update(run.faults.keys())
@@ -209,8 +211,10 @@ def _describe_floods(run: FloodRun) -> str:
 
 
 def _summarize_floods(runs: list[FloodRun]) -> str:
-    queries, asks = sum(run.queries for run in runs), sum(run.asks for run in runs)
-    nodes, events = sum(run.graph.size for run in runs), sum(run.events for run in runs)
+    queries = sum(run.queries for run in runs)
+    asks = sum(run.asks for run in runs)
+    nodes = sum(run.graph.size for run in runs)
+    events = sum(run.events for run in runs)
     return (
         f"{queries} queries, {asks} Asks\n"
         f"graphs: {_graph_kinds(runs)}; {nodes} nodes, {events} events"

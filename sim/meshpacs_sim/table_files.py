@@ -107,7 +107,8 @@ def _whole_number(text: str) -> int:
     if _THOUSANDS.fullmatch(text):
         raise ValueError("has separators between thousands; write only digits")
     if power := _POWER.fullmatch(text):
-        digits, exponent = power[2] or "", int(power[3])
+        digits = power[2] or ""
+        exponent = int(power[3])
         # Spreadsheets and printf keep six or seven digits of a long number.
         if 5 <= len(digits) < exponent:
             raise ValueError("was rounded when the file was saved; save all digits")

@@ -29,6 +29,7 @@ class Bounded:
         for name, hint in get_type_hints(type(self), include_extras=True).items():
             for meta in getattr(hint, "__metadata__", ()):
                 for test, words in _BOUNDS.items():
-                    value, bound = getattr(self, name), getattr(meta, test, None)
+                    value = getattr(self, name)
+                    bound = getattr(meta, test, None)
                     if bound is not None and not getattr(operator, test)(value, bound):
                         raise ValueError(f"{name}: is {value}; it must be {words} {bound}")

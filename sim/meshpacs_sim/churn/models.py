@@ -24,9 +24,13 @@ DAY: Micros = 24 * HOUR
 
 # ---------------------------------------------------------------- sessions and absences
 
-_STATE, _LEFT, _ANYWHERE = word(b"churn state"), word(b"churn left"), word(b"churn anywhere")
-_UP, _DOWN = word(b"churn up"), word(b"churn down")
-_UP_MEAN, _DOWN_MEAN = word(b"churn up mean"), word(b"churn down mean")
+_STATE = word(b"churn state")
+_LEFT = word(b"churn left")
+_ANYWHERE = word(b"churn anywhere")
+_UP = word(b"churn up")
+_DOWN = word(b"churn down")
+_UP_MEAN = word(b"churn up mean")
+_DOWN_MEAN = word(b"churn down mean")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +61,8 @@ class OnOff:
         up_us, down_us = self.means_us(seed, node)
         is_up = draw(seed, node, _STATE, 0) * (up_us + down_us) >> 64 < up_us
         current, mean_us = (self.up, up_us) if is_up else (self.down, down_us)
-        bits, more = draw(seed, node, _LEFT, 0), draw(seed, node, _ANYWHERE, 0)
+        bits = draw(seed, node, _LEFT, 0)
+        more = draw(seed, node, _ANYWHERE, 0)
         start = current.remaining(bits, more, mean_us)
         if is_up:
             yield Span(0, start)
@@ -87,8 +92,11 @@ Even if hosts are left on for 95 % of the nights, only one in a million stays on
 THURSDAY = 3
 """Weekday of 1 January 1970, counted from Monday."""
 
-_ZONE, _STAYS = word(b"churn zone"), word(b"churn stays on")
-_ON, _OFF, _LEFT_ON = word(b"churn on"), word(b"churn off"), word(b"churn left on")
+_ZONE = word(b"churn zone")
+_STAYS = word(b"churn stays on")
+_ON = word(b"churn on")
+_OFF = word(b"churn off")
+_LEFT_ON = word(b"churn left on")
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,7 +65,8 @@ MAX_SESSIONS_PER_S = 1_000
 
 def spans_of(churn: Churn, seed: int, node: int) -> Iterator[Span]:
     """A node's online times; raises `NoProgress` if they stop advancing."""
-    limit, before_us = None, -SECOND
+    limit = None
+    before_us = -SECOND
     for span in churn.spans(seed, node):
         if span.down_us < before_us + SECOND:  # rare, and a million nodes need no limit each
             remedy = "Give the sessions and absences of [churn] a longer time."
@@ -139,10 +140,12 @@ class Presence:
         before_us, self._time_us = self._time_us, moment_us
         for node, span in enumerate(self._current):
             while span.down_us <= moment_us:
-                self.came += before_us < span.up_us
+                if before_us < span.up_us:
+                    self.came += 1
                 self.went += 1
                 span = self._current[node] = next(self._spans[node], NEVER)  # noqa: PLW2901
-            self.came += before_us < span.up_us <= moment_us
+            if before_us < span.up_us <= moment_us:
+                self.came += 1
         return [span.up_us <= moment_us for span in self._current]
 
 
@@ -183,8 +186,8 @@ def follow(world: World, churn: Churn, *, silent_percent: int = 0) -> None:
         if (change := span.down_us if is_up else span.up_us) < FOREVER:
             world.at(change, partial(switch, node, span))
 
-    for node, each in enumerate(spans):
-        switch(node, next((span for span in each if span.down_us > world.now), NEVER))
+    for node, node_spans in enumerate(spans):
+        switch(node, next((span for span in node_spans if span.down_us > world.now), NEVER))
 
 
 # ---------------------------------------------------------------- CSV files
@@ -247,12 +250,12 @@ def write_record(path: Path, schedules: Sequence[Schedule], numbers: Sequence[in
     """Write a CSV file, with the nodes' `numbers` if given, and the latest of all horizons."""
     numbers = numbers or range(len(schedules))
     with path.open("w", encoding="ascii", newline="\n") as file:
-        horizon_us = max((each.horizon_us for each in schedules), default=0)
+        horizon_us = max((schedule.horizon_us for schedule in schedules), default=0)
         file.write(
             f"# nodes: {max(numbers, default=-1) + 1}\n# horizon_us: {horizon_us}\n{HEADER}\n"
         )
-        for node, each in zip(numbers, schedules, strict=True):
-            file.writelines(f"{node},{span.up_us},{span.down_us}\n" for span in each.spans)
+        for node, schedule in zip(numbers, schedules, strict=True):
+            file.writelines(f"{node},{span.up_us},{span.down_us}\n" for span in schedule.spans)
 
 
 class _RecordReader:
@@ -291,7 +294,7 @@ class _RecordReader:
         """The schedules of all nodes, after the last line."""
         nodes = self._comments.get("nodes", max(self._spans, default=-1) + 1)
         latest_us = max(
-            (span.down_us for each in self._spans.values() for span, _ in each), default=0
+            (span.down_us for spans in self._spans.values() for span, _ in spans), default=0
         )
         horizon_us = self._comments.get("horizon_us", latest_us)
         if not 0 < nodes <= MAX_NODES or not horizon_us:

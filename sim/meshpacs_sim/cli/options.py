@@ -82,7 +82,8 @@ class ProgressDisplay:
             if before:
                 click.echo(f"{before} of {total} {self._noun} were there", err=True)
         if done > self._before and not self._timed_from:
-            self._started, self._timed_from = now, done  # the first items include compilation
+            self._started = now
+            self._timed_from = done  # the first items include compilation
         finished = done == total
         interval = BAR_INTERVAL_S if self._has_terminal else LINE_INTERVAL_S
         is_due = now - self._printed >= interval or (is_first and not done)

@@ -41,7 +41,7 @@ def parse_overrides(texts: tuple[str, ...]) -> Overrides:
     """
     overrides: dict[str, list[Any]] = {}
     for text in texts:
-        key, equals, values = (each.strip() for each in text.partition("="))
+        key, equals, values = (part.strip() for part in text.partition("="))
         if not equals or not all(key.split(".")):
             raise click.BadParameter(f"{text!r} is not KEY=VALUE, such as search.ttl=2.")
         if key in overrides:
@@ -86,7 +86,8 @@ def grid_with(scenario: Path, overrides: Overrides) -> Grid:
     Raises:
         LocalFault: a key or a value is wrong.
     """
-    others, table = dict(overrides), {}
+    others = dict(overrides)
+    table = {}
     if seeds := others.pop(SEEDS, None):
         table["seeds"] = seeds[0] if len(seeds) == 1 else seeds
         if "seed" in others and (len(others["seed"]) > 1 or isinstance(table["seeds"], list)):

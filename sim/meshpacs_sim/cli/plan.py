@@ -119,7 +119,7 @@ def _column_widths(rows: Sequence[Sequence[str]], available: int) -> list[int]:
     widths = [max(len(word) for cell in cells for word in [*cell.split(), ""]) for cells in columns]
     wanted = [max(len(line) for cell in cells for line in cell.split("\n")) for cells in columns]
     while sum(widths) < available:
-        column = max(range(len(widths)), key=lambda each: wanted[each] - widths[each])
+        column = max(range(len(widths)), key=lambda at: wanted[at] - widths[at])
         if wanted[column] <= widths[column]:
             break
         widths[column] += 1

@@ -72,14 +72,17 @@ def reproduce(names: tuple[str, ...], out: Path) -> int:
         started = time.monotonic()
         result = reproduced(name)
         finished.append((name, result))
-        verdict, took = reproductions.verdict(result.findings), duration(time.monotonic() - started)
+        verdict = reproductions.verdict(result.findings)
+        took = duration(time.monotonic() - started)
         click.echo(f"[{number}/{len(chosen)}] {result.published.title}: {verdict} ({took})")
-        for each in result.findings:
-            if each.passed is False:
-                click.echo(f"  {each.what}: {each.ours.value:g}, not {each.expected:g}")
-            elif each.printed or each.passed is None:
-                click.echo(f"  {each.what}: {each.ours.value:.4g} ({each.rule})")
-    click.echo(reproductions.verdict([each for _, result in finished for each in result.findings]))
+        for finding in result.findings:
+            if finding.passed is False:
+                click.echo(f"  {finding.what}: {finding.ours.value:g}, not {finding.expected:g}")
+            elif finding.printed or finding.passed is None:
+                click.echo(f"  {finding.what}: {finding.ours.value:.4g} ({finding.rule})")
+    click.echo(
+        reproductions.verdict([finding for _, result in finished for finding in result.findings])
+    )
     with writing(out):
         out.mkdir(parents=True, exist_ok=True)
         (out / "reproductions.html").write_bytes(reproductions.html_of(finished))

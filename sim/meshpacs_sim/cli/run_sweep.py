@@ -175,7 +175,7 @@ def sweep(
     for warning in Sweep.load(folder).warnings:
         if warning not in grid.warnings:
             click.echo(f"warning: {warning}")
-    if len({repr(each.values) for each in grid.points}) <= GROUPS:
+    if len({repr(point.values) for point in grid.points}) <= GROUPS:
         _print_sweep(folder)
     else:
         click.echo(f"too many points to print; see `meshpacs-sim table {folder}`")
@@ -223,8 +223,8 @@ def sweep_until(
         LocalFault: as `sweeps.sweep`, or a point has no rare and popular studies to measure.
     """
     if measure in HIT_RATES and not all(
-        each.scenario.copies.days and isinstance(each.scenario.workload, Workload)
-        for each in grid.points
+        point.scenario.copies.days and isinstance(point.scenario.workload, Workload)
+        for point in grid.points
     ):
         raise LocalFault(
             f"--of {measure} needs copies.days and the workload steady at every point.",
@@ -235,7 +235,7 @@ def sweep_until(
         seeds = precision.next_look(seeds)
         sweeps.run_grid(grid.with_seeds(seeds), out=out, **how)
         summaries = [summary_of(group) for group in ResultFolder.load(out).groups]
-        estimates = {each.group.name: each.estimate(measure) for each in summaries}
+        estimates = {summary.group.name: summary.estimate(measure) for summary in summaries}
         verdicts = {precision.after(seeds, estimate) for estimate in estimates.values()}
         if Verdict.MORE not in verdicts:
             verdict = Verdict.LIMIT if Verdict.LIMIT in verdicts else Verdict.PRECISE

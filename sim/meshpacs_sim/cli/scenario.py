@@ -30,9 +30,9 @@ def new(file: Path | None, name: str) -> None:
     """Copy a scenario to FILE; without FILE, list the scenarios that come with meshpacs-sim."""
     scenarios = shipped_files("scenarios")
     if file is None:
-        for each, path in scenarios.items():
+        for scenario_name, path in scenarios.items():
             about = " ".join(Scenario.load(path).about.split())
-            click.echo(each)
+            click.echo(scenario_name)
             click.echo(_indented(about.partition(". ")[0].rstrip(".") + ".", 4))
         return
     if name not in scenarios:
@@ -53,7 +53,7 @@ def describe(scenario: Path, overrides: Overrides, *, toml: bool) -> None:
         click.echo(grid.text, nl=False)
     else:
         click.echo(scenario_with(scenario, overrides).text, nl=False)
-    for warning in (*grid.warnings, *unused_keys(each.scenario for each in grid.points)):
+    for warning in (*grid.warnings, *unused_keys(point.scenario for point in grid.points)):
         click.echo(f"warning: {warning}", err=True)
 
 
@@ -61,14 +61,16 @@ def describe(scenario: Path, overrides: Overrides, *, toml: bool) -> None:
 @click.argument("table", required=False, default="")
 def keys(table: str) -> None:
     """List all keys of scenario files, or those of one TABLE, such as mesh or search."""
-    found = [each for each in tables() if each.table.startswith(table)]
+    found = [section for section in tables() if section.table.startswith(table)]
     if not found:
-        names = dict.fromkeys(each.table.partition(",")[0] for each in tables() if each.table)
+        names = dict.fromkeys(
+            section.table.partition(",")[0] for section in tables() if section.table
+        )
         raise click.UsageError(f"there is no table {table}; there are {', '.join(names)}")
-    for each in found:
-        click.echo(f"[{each.table}]" if each.table else "Top of the file")
-        click.echo(textwrap.fill(each.about, WIDTH))
-        for key in each.keys:
+    for section in found:
+        click.echo(f"[{section.table}]" if section.table else "Top of the file")
+        click.echo(textwrap.fill(section.about, WIDTH))
+        for key in section.keys:
             default = f" = {key.default}" if key.default else ""
             click.echo(f"  {key.name}{default}    {key.kind.replace('`', '')}")
             if key.means:
@@ -123,7 +125,8 @@ def _graph_rows(traits: GraphMetrics) -> Iterator[tuple[str, str]]:
     components = f"{traits.pieces:,}"
     if traits.pieces > 1:
         components += f", the largest with {traits.largest_share:.2%} of the nodes"
-    mean_path, diameter = f"{traits.path_mean:.4g}", f"{traits.diameter:,} hops"
+    mean_path = f"{traits.path_mean:.4g}"
+    diameter = f"{traits.diameter:,} hops"
     if traits.paths_exact:
         mean_path += " hops, from all nodes"
     else:
@@ -177,13 +180,13 @@ def churn(scenario: Path, overrides: Overrides, *, hours: int, record: Path | No
 
 
 def _churn_rows(schedules: Sequence[Schedule]) -> Iterator[tuple[str, str]]:
-    shares = sorted(each.availability for each in schedules)
+    shares = sorted(timeline.availability for timeline in schedules)
     least, median, most = (float(shares[at]) for at in (0, (len(shares) - 1) // 2, -1))
     hourly = [
-        sum(each.up_at(moment) for each in schedules)
+        sum(timeline.up_at(moment) for timeline in schedules)
         for moment in range(0, schedules[0].horizon_us, HOUR)
     ]
-    sessions = [span.down_us - span.up_us for each in schedules for span in each.spans]
+    sessions = [span.down_us - span.up_us for timeline in schedules for span in timeline.spans]
     mean_hours = sum(sessions) / max(1, len(sessions)) / HOUR
     yield f"{len(schedules):,} nodes over {len(hourly):,} hours", ""
     yield "online", f"{float(sum(shares) / len(schedules)):.2%} of the time"

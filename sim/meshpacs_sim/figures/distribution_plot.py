@@ -48,21 +48,21 @@ def cumulative_plot(
     Raises:
         ValueError: there is nothing to draw, or too much.
     """
-    panels = [(head, [each for each in series if each.tries]) for head, series in panels]
-    names = list(dict.fromkeys(each.name for _, series in panels for each in series))
+    panels = [(head, [sample for sample in series if sample.tries]) for head, series in panels]
+    names = list(dict.fromkeys(sample.name for _, series in panels for sample in series))
     refuse_too_many(names)
-    filled = [each.values for _, series in panels for each in series if len(each.values)]
+    filled = [sample.values for _, series in panels for sample in series if len(sample.values)]
     end = max((float(np.max(values)) for values in filled), default=1.0)
     with titled_panels([head for head, _ in panels], names, sharex=True) as (figure, axes):
-        for each, (_, series) in zip(axes, panels, strict=True):
+        for ax, (_, series) in zip(axes, panels, strict=True):
             for observed in series:
                 x, y = _steps(observed, end)
                 number = names.index(observed.name)
                 look = {"color": colour(number), "linestyle": dash(number)}
-                each.step(x, 100 * y, where="post", label=observed.name, **look)
-            each.set_ylim(0, 102)
-            percent_axis(each.yaxis)
-            each.set_ylabel("share of all queries")
+                ax.step(x, 100 * y, where="post", label=observed.name, **look)
+            ax.set_ylim(0, 102)
+            percent_axis(ax.yaxis)
+            ax.set_ylabel("share of all queries")
         if logarithmic and end > 0:
             least = min(float(np.min(values)) for values in filled)
             if least > 0:
@@ -100,28 +100,28 @@ def lorenz_plot(
     Raises:
         ValueError: there is nothing to draw, or too much.
     """
-    panels = [(head, [each for each in series if len(each[1])]) for head, series in panels]
-    names = list(dict.fromkeys(each for _, series in panels for each, _ in series))
+    panels = [(head, [curve for curve in series if len(curve[1])]) for head, series in panels]
+    names = list(dict.fromkeys(label for _, series in panels for label, _ in series))
     refuse_too_many(names)
     columns, row_in = (2, 3.7) if panels[1:] else (1, 4.6)
     with titled_panels([head for head, _ in panels], [EVEN, *names], columns, row_in) as (
         figure,
         axes,
     ):
-        for each, (_, series) in zip(axes, panels, strict=True):
-            each.plot([0, 100], [0, 100], color=FAINT, linewidth=1, label=EVEN)
+        for ax, (_, series) in zip(axes, panels, strict=True):
+            ax.plot([0, 100], [0, 100], color=FAINT, linewidth=1, label=EVEN)
             for series_name, shares in series:
                 number = names.index(series_name)
                 nodes, cumulative = lorenz_of(shares)
                 kept = _drawn_indexes(len(nodes))
                 look = {"color": colour(number), "linestyle": dash(number)}
-                each.plot(100 * nodes[kept], 100 * cumulative[kept], label=series_name, **look)
-            each.set(xlim=(0, 100), ylim=(0, 100), aspect="equal")
-            percent_axis(each.xaxis)
-            percent_axis(each.yaxis)
-            each.set(xlabel="nodes, the least loaded first", ylabel=label)
+                ax.plot(100 * nodes[kept], 100 * cumulative[kept], label=series_name, **look)
+            ax.set(xlim=(0, 100), ylim=(0, 100), aspect="equal")
+            percent_axis(ax.xaxis)
+            percent_axis(ax.yaxis)
+            ax.set(xlabel="nodes, the least loaded first", ylabel=label)
     description = " ".join(
-        (f"{head}. " if head else "") + " ".join(_lorenz_words(*each) for each in series)
+        (f"{head}. " if head else "") + " ".join(_lorenz_words(*curve) for curve in series)
         for head, series in panels
     )
     return Plot(name, title, description, figure)
@@ -166,6 +166,7 @@ def _words(observed: Observed) -> str:
     values = np.sort(np.asarray(observed.values, np.float64))
     if not len(values):
         return f"{observed.name}: none."
-    half, most = plain(values[(len(values) - 1) // 2]), plain(values[-1])
+    half = plain(values[(len(values) - 1) // 2])
+    most = plain(values[-1])
     share = percent(len(values) / observed.tries)
     return f"{observed.name}: {share} of all; half of these by {half}, the last at {most}."

@@ -82,7 +82,8 @@ def with_interval(estimate: Estimate | None, *, share: bool = False) -> str:
     """A value and its interval."""
     if estimate is None:
         return NOTHING
-    value, interval = (percent if share else plain)(estimate.value), ends(estimate, share=share)
+    value = (percent if share else plain)(estimate.value)
+    interval = ends(estimate, share=share)
     return f"{value} ({interval})" if interval else value
 
 
@@ -99,11 +100,17 @@ MARKERS = ("o", "s", "^", "D", "v", "P", "X", "<", ">", "p", "h")
 DASHES: tuple[Any, ...] = ((4, 2), (1.5, 2), (6, 2, 1.5, 2), (3, 4), (8, 4))
 """Lengths of dashes and gaps, in line widths."""
 
-INK, FAINT = "#222222", "#8A8A8A"
+INK = "#222222"
+FAINT = "#8A8A8A"
 
-WIDTH, PANEL_HEIGHT, FURTHER_PANEL_HEIGHT = 7.2, 4.0, 2.9
-"""Inches: the width of a printed page between its margins, 691 pixels on a screen; the height of
-one panel with its axes; the height of each further panel."""
+WIDTH = 7.2
+"""Inches between the margins of a printed page; 691 pixels on a screen."""
+
+PANEL_HEIGHT = 4.0
+"""Height of one panel with its axes, in inches."""
+
+FURTHER_PANEL_HEIGHT = 2.9
+"""Height of each further panel, in inches."""
 
 LEGEND_LINE_HEIGHT = 0.19
 """Height of one line of a legend, in inches."""
@@ -217,7 +224,7 @@ def styled_figure(
     with rc_context(STYLE):
         figure = Figure(figsize=(WIDTH, height_in), layout="constrained")
         axes = figure.subplots(rows, columns, squeeze=False, **options)
-        yield figure, [each for row in axes for each in row]
+        yield figure, [ax for row in axes for ax in row]
         # Computing the layout again for a second file would move everything slightly.
         figure.draw_without_rendering()
         figure.set_layout_engine("none")
@@ -239,10 +246,10 @@ def titled_panels(
     with styled_figure(rows, columns, height_in=height, **share) as (figure, axes):
         while len(axes) > len(titles):
             axes.pop().remove()
-        for each, title in zip(axes, titles, strict=True):
-            each.set_title(title)
+        for ax, title in zip(axes, titles, strict=True):
+            ax.set_title(title)
         yield figure, axes
-        legend_below(figure, max(axes, key=lambda each: len(each.get_legend_handles_labels()[1])))
+        legend_below(figure, max(axes, key=lambda ax: len(ax.get_legend_handles_labels()[1])))
 
 
 def bar_of(estimate: Estimate, least: float = -inf, most: float = inf) -> tuple[float, ...]:

@@ -37,8 +37,11 @@ GRID_ROW_HEIGHT = 2.6
 FEW = 15
 """Series with more points are drawn as a line in a band, without markers and error bars."""
 
-MARKER_PT, LARGEST_MARKER_PT = 4.5, 10.0
-"""Size of the last series' markers, and the limit for earlier ones, which show around them."""
+MARKER_PT = 4.5
+"""Size of the last series' markers."""
+
+LARGEST_MARKER_PT = 10.0
+"""Size limit for the markers of earlier series, which show around those of later ones."""
 
 ABOVE_FIRST = ((0, 1), (-1, 0), (1, 0), (0, -1))
 """Directions from a point to its label. A diagonal one could be read as that of the next point."""
@@ -112,17 +115,18 @@ def curves(
         ValueError: there is nothing to draw, or too much.
     """
     every = [curve for panel in panels for curve in panel.series if len(curve.x)]
-    numbers, titles = _numbers(every), [panel.title for panel in panels]
+    numbers = _numbers(every)
+    titles = [panel.title for panel in panels]
     labels = [*numbers, *([shade.label] if shade else [])]
     with titled_panels(titles, labels, sharex=True, sharey=True) as (figure, axes):
-        for each, panel in zip(axes, panels, strict=True):
-            _panel(each, panel, numbers, y)
+        for ax, panel in zip(axes, panels, strict=True):
+            _panel(ax, panel, numbers, y)
             if shade is not None:
-                each.axvspan(shade.low, shade.high, color="#EFEFEF", zorder=0, label=shade.label)
-            each.set_ylabel(y.label)
+                ax.axvspan(shade.low, shade.high, color="#EFEFEF", zorder=0, label=shade.label)
+            ax.set_ylabel(y.label)
         _scales(axes[0], every, x, y)
         axes[-1].set_xlabel(x.label)
-    return Plot(name, title, " ".join(_description(each, x, y) for each in panels), figure)
+    return Plot(name, title, " ".join(_description(panel, x, y) for panel in panels), figure)
 
 
 def curve_grid(
@@ -130,7 +134,7 @@ def curve_grid(
 ) -> Plot:
     """Like `curves`, in columns. Each panel has its own y axis, named only in the description."""
     numbers = _numbers([curve for panel, _ in panels for curve in panel.series])
-    titles = [each.title for each, _ in panels]
+    titles = [panel.title for panel, _ in panels]
     row_in = GRID_ROW_HEIGHT if 1 < columns < len(panels) else 0
     labelled = []
     with titled_panels(titles, [*numbers], columns, row_in) as (figure, all_axes):
@@ -149,7 +153,7 @@ def curve_grid(
                 labelled.append((axes, panel, stacks, y))
     for axes, panel, stacks, y in labelled:
         _label(axes, panel, stacks, y)  # now that the panels have their final positions
-    return Plot(name, title, " ".join(_description(each, x, y) for each, y in panels), figure)
+    return Plot(name, title, " ".join(_description(panel, x, y) for panel, y in panels), figure)
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,7 +216,9 @@ def _label(axes: "Axes", panel: Panel, stacks: Sequence[_Stack], y: Axis) -> Non
     axes.autoscale(enable=False)
     covered = [box for curve in panel.series for box in _boxes_along(axes, curve, scale)]
     gap = 0.025 * axes.get_ylim()[1]  # clears the markers beside the centre
-    points = [LabelledPoint(each.x, scale * each.top + gap, each.label, FAINT) for each in stacks]
+    points = [
+        LabelledPoint(stack.x, scale * stack.top + gap, stack.label, FAINT) for stack in stacks
+    ]
     with rc_context(STYLE):
         label_points(axes, points, covered, ABOVE_FIRST)
 
@@ -223,9 +229,11 @@ def _boxes_along(axes: "Axes", curve: Curve, scale: int) -> list[tuple[float, fl
         axes.transData.transform((x, scale * y.value))
         for x, y in zip(curve.x, curve.y, strict=True)
     ]
-    pixels += [each for start, end in pairwise(pixels) for each in np.linspace(start, end, 8)[1:-1]]
+    pixels += [
+        pixel for start, end in pairwise(pixels) for pixel in np.linspace(start, end, 8)[1:-1]
+    ]
     to_data = axes.transData.inverted().transform
-    corners = (to_data([each - MARKER_PT, each + MARKER_PT]).tolist() for each in pixels)
+    corners = (to_data([pixel - MARKER_PT, pixel + MARKER_PT]).tolist() for pixel in pixels)
     return [(left, low, right, high) for (left, low), (right, high) in corners]
 
 
@@ -258,7 +266,8 @@ def _numbers(series: Sequence[Curve]) -> dict[str, int]:
     last = -1
     for curve in series:
         if curve.name not in numbers:
-            last += not curve.hollow or last < 0
+            if not curve.hollow or last < 0:
+                last += 1
             numbers[curve.name] = last
     refuse_too_many([*numbers])
     return numbers
@@ -267,8 +276,9 @@ def _numbers(series: Sequence[Curve]) -> dict[str, int]:
 def _curve(
     axes: "Axes", curve: Curve, number: int, y: Axis, *, marker_pt: float, is_filled: bool
 ) -> None:
-    scale, ink = 100 if y.share else 1, colour(number)
-    lows, values, highs = scale * np.array([bar_of(each) for each in curve.y]).T
+    scale = 100 if y.share else 1
+    ink = colour(number)
+    lows, values, highs = scale * np.array([bar_of(estimate) for estimate in curve.y]).T
     if y.logarithmic:  # 0 is not on the axis
         lows = np.where(lows > 0, lows, np.minimum(min(values[values > 0], default=1.0), values))
     line = ":" if curve.hollow else dash(number)
@@ -310,7 +320,7 @@ def _scales(axes: "Axes", series: Sequence[Curve], x: Axis, y: Axis) -> None:
     elif y.share:
         axes.set_ylim(-4, 104)
         percent_axis(axes.yaxis)
-    elif y.logarithmic and all(each.value > 0 for curve in series for each in curve.y):
+    elif y.logarithmic and all(estimate.value > 0 for curve in series for estimate in curve.y):
         axes.set_yscale("log")
         logarithmic_axis(axes.yaxis)
     else:
@@ -324,7 +334,7 @@ def _words(curve: Curve, x: Axis, y: Axis) -> str:
     """
     points = list(zip(curve.x, curve.y, strict=True))
     if len(points) > FEW:
-        values = [each.value for each in curve.y]
+        values = [estimate.value for estimate in curve.y]
         telling = {0, values.index(min(values)), values.index(max(values)), len(points) - 1}
         points = [points[index] for index in sorted(telling)]
     description = "; ".join(

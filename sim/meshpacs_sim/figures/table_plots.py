@@ -23,8 +23,11 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 
-ROW_HEIGHT, OTHER_HEIGHT = 0.42, 1.2
-"""Heights in inches: of one row of a dot plot, and of its titles, axis and legend together."""
+ROW_HEIGHT = 0.42
+"""Height of one row of a dot plot, in inches."""
+
+OTHER_HEIGHT = 1.2
+"""Height of a dot plot's titles, axis and legend together, in inches."""
 
 DIGITS = 2
 """Significant digits of the number beside a dot."""
@@ -70,17 +73,17 @@ def dot_plot(name: str, title: str, rows: Sequence[str], columns: Sequence[Colum
     """
     refuse_too_many(rows)
     refuse_too_many(columns)
-    full = [marks.kind for each in columns for marks in each.marks if not marks.hollow]
+    full = [marks.kind for column in columns for marks in column.marks if not marks.hollow]
     kinds = list(dict.fromkeys(full))
     height = OTHER_HEIGHT + ROW_HEIGHT * len(rows)
     with styled_figure(1, len(columns), height_in=height, sharey=True) as (figure, axes):
-        for each, column in zip(axes, columns, strict=True):
-            each.set_title(column.title, fontsize=9)
-            each.tick_params(axis="y", length=0)
+        for ax, column in zip(axes, columns, strict=True):
+            ax.set_title(column.title, fontsize=9)
+            ax.tick_params(axis="y", length=0)
             if column.share:
-                _shares(each, column, kinds)
+                _shares(ax, column, kinds)
             else:
-                _numbers(each, column, kinds)
+                _numbers(ax, column, kinds)
         axes[0].set_yticks(range(len(rows)), rows)
         axes[0].set_ylim(len(rows) - 0.5, -0.5)
         legend_below(figure, axes[0])
@@ -97,7 +100,8 @@ def _shares(axes: "Axes", column: Column, kinds: Sequence[str]) -> None:
     for marks in column.marks:
         place = place if marks.hollow else kinds.index(marks.kind)
         for row, estimate in enumerate(marks.values):
-            value, y = 100 * estimate.value, row + _offset(place, kinds)
+            value = 100 * estimate.value
+            y = row + _offset(place, kinds)
             ends = (max(0.0, estimate.low), min(1.0, estimate.high))
             reach = [[value - 100 * ends[0]], [100 * ends[1] - value]]
             axes.errorbar(
@@ -125,7 +129,7 @@ def _shares(axes: "Axes", column: Column, kinds: Sequence[str]) -> None:
 
 
 def _numbers(axes: "Axes", column: Column, kinds: Sequence[str]) -> None:
-    values = [each.value for marks in column.marks for each in marks.values]
+    values = [estimate.value for marks in column.marks for estimate in marks.values]
     above = [value for value in values if value > 0] or [1.0]
     low, high = min(above) / 4, max(above)
     axes.set_xscale("log")
@@ -134,7 +138,8 @@ def _numbers(axes: "Axes", column: Column, kinds: Sequence[str]) -> None:
     axes.set_xticks([])
     axes.minorticks_off()
     for marks in column.marks:
-        place, label = kinds.index(marks.kind), marks.kind
+        place = kinds.index(marks.kind)
+        label = marks.kind
         for row, estimate in enumerate(marks.values):
             x, y = max(estimate.value, low), row + _offset(place, kinds if marks.kind else [""])
             if estimate.value > 0:
@@ -166,8 +171,11 @@ def _words(columns: Sequence[Column], row: int) -> Iterator[str]:
             yield f"{measure}{of} {with_interval(marks.values[row], share=column.share)}"
 
 
-HEAT_ROW_HEIGHT, HEAT_OTHER_HEIGHT = 0.26, 1.35
-"""Heights in inches: of one row of a heat map, and of the rest of the figure."""
+HEAT_ROW_HEIGHT = 0.26
+"""Height of one row of a heat map, in inches."""
+
+HEAT_OTHER_HEIGHT = 1.35
+"""Height of a heat map without its rows, in inches."""
 
 DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
@@ -207,7 +215,7 @@ def week(name: str, title: str, rows: Sequence[Row], label: str, *, bad_is_low: 
         axes.invert_yaxis()
         bar = figure.colorbar(drawn, ax=axes, location="bottom", aspect=50, label=label)
         bar.set_ticks([0, 25, 50, 75, 100], labels=["0 %", "25 %", "50 %", "75 %", "100 %"])
-    description = " ".join(_heat_words(each, bad_is_low=bad_is_low) for each in rows)
+    description = " ".join(_heat_words(row, bad_is_low=bad_is_low) for row in rows)
     return Plot(name, title, f"{label}. {description}", figure)
 
 
@@ -215,7 +223,8 @@ def _heat_words(row: Row, *, bad_is_low: bool) -> str:
     known = [(value, hour) for hour, value in enumerate(row[1]) if value is not None]
     if not known:
         return f"{row[0]}: nothing."
-    low, high = min(known), max(known, key=lambda each: (each[0], -each[1]))
+    low = min(known)
+    high = max(known, key=lambda cell: (cell[0], -cell[1]))
     worst = low if bad_is_low else high
     when = f"{DAYS[worst[1] // 24]} {worst[1] % 24:02}:00"
     return f"{row[0]}: {percent(low[0])} to {percent(high[0])}, worst on {when}."

@@ -82,7 +82,7 @@ def tradeoff(
     offline = any(_only_offline(strategy) for panel in panels for strategy in panel.strategies)
     height = 0.6 + 3.6 * len(panels)
     most = max(
-        (it.upkeep.value for each in panels for it in each.strategies if it.upkeep), default=0
+        (it.upkeep.value for panel in panels for it in panel.strategies if it.upkeep), default=0
     )
     widths = [3, 2] if most else [1]
     with styled_figure(
@@ -90,13 +90,13 @@ def tradeoff(
     ) as (figure, all_axes):
         axes = all_axes[:: len(widths)]
         if most:
-            for each, panel in zip(all_axes[1::2], panels, strict=True):
-                _upkeep_bars(each, panel, names, most)
+            for ax, panel in zip(all_axes[1::2], panels, strict=True):
+                _upkeep_bars(ax, panel, names, most)
             all_axes[-1].set_xlabel("upkeep: bytes per node and hour")
         axes[0].set_xscale("log")
         axes[0].set_xlim(*_range(panels))
         logarithmic_axis(axes[0].xaxis)
-        labellers = [_points(each, panel, names) for each, panel in zip(axes, panels, strict=True)]
+        labellers = [_points(ax, panel, names) for ax, panel in zip(axes, panels, strict=True)]
         axes[-1].set_xlabel("messages per query, sent by all nodes together (logarithmic)")
         legend = _legend(confidence, offline=offline, upkeep=bool(most))
         figure.suptitle(legend, x=0.01, ha="left", fontsize=8.5, color=FAINT)
@@ -125,13 +125,15 @@ def _points(axes: "Axes", panel: TradeoffPanel, names: Sequence[str]) -> Callabl
     """Draw the marks of a panel; returns a function that labels them."""
     axes.set(title=panel.title, ylim=(-4, 106), ylabel="queries that found a copy online")
     percent_axis(axes.yaxis)
-    points, bars = [], []
+    points = []
+    bars = []
     for strategy in panel.strategies:
         index = names.index(strategy.name)
         look: Any = {"color": colour(index), "marker": marker(index)}
         left, x, right = bar_of(strategy.messages, LOWEST_MESSAGES)
-        low, y, high = (100 * each for each in bar_of(strategy.retrievable, 0, 1))
-        up, across = [[y - low], [high - y]], [[x - left], [right - x]]
+        low, y, high = (100 * share for share in bar_of(strategy.retrievable, 0, 1))
+        up = [[y - low], [high - y]]
+        across = [[x - left], [right - x]]
         axes.errorbar(x, y, up, across, ls="", elinewidth=1.2, capsize=2.5, zorder=3, **look)
         points.append(LabelledPoint(x, y, strategy.name, colour(index)))
         bars += [(x * 0.98, low, x * 1.02, high), (left, y - 0.5, right, y + 0.5)]
@@ -158,7 +160,11 @@ def _upkeep_bars(axes: "Axes", panel: TradeoffPanel, names: Sequence[str], most:
 
 def _range(panels: Sequence[TradeoffPanel]) -> tuple[float, float]:
     """Limits of the axis: the outermost error bars, and space for labels."""
-    bars = [bar_of(each.messages, LOWEST_MESSAGES) for panel in panels for each in panel.strategies]
+    bars = [
+        bar_of(strategy.messages, LOWEST_MESSAGES)
+        for panel in panels
+        for strategy in panel.strategies
+    ]
     low, high = min(bar[0] for bar in bars), max(bar[2] for bar in bars)
     margin = 10 ** (0.25 + 0.1 * log10(high / low))
     return low / margin, high * margin
@@ -330,8 +336,8 @@ def _crossing_cost(middle: tuple[float, float], box: Box, occupied: Sequence[Box
         x, y = (
             start + (stop - start) * step / STEPS for start, stop in zip(middle, end, strict=True)
         )
-        if not box.holds(x, y):
-            cost += CROSSING_COST * any(
-                other.holds(x, y) and not other.holds(*middle) for other in occupied
-            )
+        if not box.holds(x, y) and any(
+            other.holds(x, y) and not other.holds(*middle) for other in occupied
+        ):
+            cost += CROSSING_COST
     return cost

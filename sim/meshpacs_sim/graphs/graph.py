@@ -28,7 +28,7 @@ class Graph:
         for a, b in self.edges:
             lists[a].append(b)
             lists[b].append(a)
-        return tuple(tuple(sorted(each)) for each in lists)
+        return tuple(tuple(sorted(nodes)) for nodes in lists)
 
     def degree(self, node: int) -> int:
         """Number of neighbours of a node."""
@@ -85,7 +85,8 @@ def everyone(graph: Graph) -> Cost:
     sender: deg(s) + sum over v != s of (deg v - 1) = 2E - (n - 1). All but n - 1 of these Asks are
     duplicates.
     """
-    edges, others = len(graph.edges), graph.size - 1
+    edges = len(graph.edges)
+    others = graph.size - 1
     asks = 2 * edges - others
     return Cost(asks=asks, repeats=asks - others, closeds=asks)
 

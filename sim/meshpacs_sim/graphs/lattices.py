@@ -49,7 +49,8 @@ def grid(width: int, height: int, *, wrap: bool = False) -> Csr:
     if width < 1 or height < 1:
         raise ValueError(f"a grid of {width} by {height} has no nodes")
     place = np.arange(width * height).reshape(height, width)
-    one, other = [place[:, :-1], place[:-1, :]], [place[:, 1:], place[1:, :]]
+    one = [place[:, :-1], place[:-1, :]]
+    other = [place[:, 1:], place[1:, :]]
     if wrap and width > 2:
         one.append(place[:, -1:])
         other.append(place[:, :1])
@@ -59,8 +60,8 @@ def grid(width: int, height: int, *, wrap: bool = False) -> Csr:
     return from_edges(
         f"grid({width},{height}{',wrap' if wrap else ''})",
         width * height,
-        np.concatenate([each.ravel() for each in one]),
-        np.concatenate([each.ravel() for each in other]),
+        np.concatenate([ends.ravel() for ends in one]),
+        np.concatenate([ends.ravel() for ends in other]),
     )
 
 
@@ -82,7 +83,9 @@ def watts_strogatz(size: int, degree: int, rewired: float, seed: int) -> Csr:
     # A float has 53 bits; comparing it with 53 random bits gives the exact probability.
     threshold = int(Fraction(rewired) * (1 << 53))
     moved = (chance.bits("moved", len(here)) >> np.uint64(11)).astype(np.int64) < threshold
-    waiting, one, other = here[moved], [here[~moved]], [there[~moved]]
+    waiting = here[moved]
+    one = [here[~moved]]
+    other = [there[~moved]]
     taken = np.sort(edge_keys(size, one[0], other[0]))
     for _ in range(ROUNDS):
         if not len(waiting):

@@ -139,20 +139,24 @@ def _measure_paths(csr: Csr, random: Prng, visits: int) -> tuple[float, float, i
     origins = max(ORIGINS, visits // csr.size)
     exact = origins >= csr.size
     chosen = range(csr.size) if exact else random.order("origins", csr.size)[:origins].tolist()
-    paths, longest, farthest = Paths(csr), 0, 0
+    paths = Paths(csr)
+    longest = 0
+    farthest = 0
     hops: list[int] = []
     for origin in chosen:
         levels, last = paths.levels(origin)
         hops.append(int((levels * np.arange(len(levels))).sum()))
         if len(levels) - 1 > longest:
-            longest, farthest = len(levels) - 1, last
+            longest = len(levels) - 1
+            farthest = last
     if not exact:
         # The farthest node often has even longer paths.
         longest = max(longest, len(paths.levels(farthest)[0]) - 1)
-    count, others = len(hops), max(csr.size - 1, 1)
+    count = len(hops)
+    others = max(csr.size - 1, 1)
     error = 0.0
     if not exact and count > 1:
-        spread = count * sum(each**2 for each in hops) - sum(hops) ** 2
+        spread = count * sum(length**2 for length in hops) - sum(hops) ** 2
         error = math.sqrt(spread / (count**2 * (count - 1) * others**2))
     return sum(hops) / (count * others), error, longest, count
 
@@ -218,6 +222,6 @@ def _are_linked(csr: Csr, middles: Int64s, keys: Int64s, random: Prng) -> Bools:
     degrees = csr.degrees[middles]
     one = random.below_each("one", degrees)
     other = random.below_each("other", degrees - 1)
-    other += other >= one
+    other[other >= one] += 1  # skips the neighbour that was drawn first
     first, second = (csr.ends[csr.starts[middles] + at].astype(np.int64) for at in (one, other))
     return is_among(first * csr.size + second, keys)

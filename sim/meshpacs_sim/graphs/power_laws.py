@@ -65,7 +65,8 @@ def plrg_degrees(
     if size < 2 or not 1 <= (most or 1) < size:
         raise ValueError(f"the most connected of {size} nodes cannot have {most} neighbours")
     top = size**p if most is None else most**q
-    degrees, degree = np.ones(size, np.int64), 2
+    degrees = np.ones(size, np.int64)
+    degree = 2
     while ranks := _root(top // degree**q, p):
         degrees[:ranks] += 1
         degree += 1
@@ -75,7 +76,7 @@ def plrg_degrees(
 def barabasi_albert(size: int, links: int, seed: int) -> Csr:
     """The graph of `topologies.power_law` as arrays, with random numbers drawn in blocks."""
     chance = Prng(seed, b"power_law")
-    bits = (each for _ in count() for each in chance.bits("end", 4096).tolist())
+    bits = (word for _ in count() for word in chance.bits("end", 4096).tolist())
     ends = np.array(preferential_attachment(size, links, bits.__next__))
     return from_edges(f"barabasi_albert({size},{links},seed={seed})", size, ends[0::2], ends[1::2])
 

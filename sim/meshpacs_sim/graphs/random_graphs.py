@@ -73,7 +73,8 @@ def erdos_renyi(size: int, mean_degree: float, seed: int) -> Csr:
     Raises:
         ValueError: there are more edges than pairs.
     """
-    edges, pairs = round(size * mean_degree / 2), size * (size - 1) // 2
+    edges = round(size * mean_degree / 2)
+    pairs = size * (size - 1) // 2
     if not 0 <= edges <= pairs:
         raise ValueError(f"{size} nodes have {pairs} pairs, too few for {edges} edges")
     chance = Prng(seed, b"random/0")
@@ -82,7 +83,8 @@ def erdos_renyi(size: int, mean_degree: float, seed: int) -> Csr:
         # In sparse graphs nearly all drawn edges are new; in dense ones many are repeated.
         more = max(edges - len(one), edges // 8) + 64
         ends = chance.below("end", size, 2 * more).reshape(-1, 2)
-        one, other = np.concatenate((one, ends[:, 0])), np.concatenate((other, ends[:, 1]))
+        one = np.concatenate((one, ends[:, 0]))
+        other = np.concatenate((other, ends[:, 1]))
         good = (one != other) & first_occurrences(edge_keys(size, one, other))
         one, other = one[good], other[good]
     name = f"erdos_renyi({size},{mean_degree},seed={seed})"
@@ -97,17 +99,21 @@ def _paired(size: int, degree: int, chance: Prng) -> Ends | None:
     bad = np.flatnonzero((one == other) | ~first_occurrences(drawn))
     if not len(bad):
         return one, other
-    known, changed = np.sort(drawn), Counter[int]()
+    known = np.sort(drawn)
+    changed = Counter[int]()
 
     def times(a: int, b: int) -> int:
         key = min(a, b) * size + max(a, b)
-        first, last = np.searchsorted(known, key), np.searchsorted(known, key, "right")
+        first = np.searchsorted(known, key)
+        last = np.searchsorted(known, key, "right")
         return int(last - first) + changed[key]
 
     def change(at: int, a: int, b: int) -> None:
         for key, by in ((drawn[at], -1), (min(a, b) * size + max(a, b), 1)):
             changed[int(key)] += by
-        one[at], other[at], drawn[at] = a, b, min(a, b) * size + max(a, b)
+        one[at] = a
+        other[at] = b
+        drawn[at] = min(a, b) * size + max(a, b)
 
     switches = _switches(len(one), chance)
     for at in bad.tolist():

@@ -109,7 +109,8 @@ def _begins_with_counts(one: Int64s, other: Int64s, place: str) -> bool:
     Raises:
         LocalFault: it can be both.
     """
-    nodes, edges = int(one[0]), int(other[0])
+    nodes = int(one[0])
+    edges = int(other[0])
     if edges != len(one) - 1 or not edges:
         return False
     known = np.unique(np.concatenate((one[1:], other[1:])))

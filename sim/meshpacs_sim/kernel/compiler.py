@@ -78,7 +78,8 @@ def _cache_root() -> Path:
 
 def source_digest(source: Path) -> str:
     """SHA-256 of a file and all our files that it imports, directly or not."""
-    reached, left = {source: source.read_bytes()}, [source]
+    reached = {source: source.read_bytes()}
+    left = [source]
     while left:
         for path in _imported_files(reached[left.pop()].decode()):
             if path not in reached:
@@ -95,7 +96,7 @@ def _imported_files(text: str) -> tuple[Path, ...]:
 
 def _files(text: str) -> Iterator[Path]:
     for package, names in _IMPORTS.findall(text):
-        for name in (package, *(f"{package}.{each}" for each in re.findall(r"\w+", names))):
+        for name in (package, *(f"{package}.{name}" for name in re.findall(r"\w+", names))):
             top, *rest = name.split(".")
             if top not in sys.modules:  # imported for types alone
                 continue

@@ -28,8 +28,11 @@ LatencyParameters = tuple[Word, int, int, int]
 NOBODY = -1
 """Sender of the origin's own copy; also hops and arrival of nodes that were not reached."""
 
-_UNASKED, _DOWN, _ASKED, _DUE = np.uint8(0), np.uint8(1), np.uint8(2), np.uint8(3)
-"""The states of a node. `_DUE` means that a copy of the query is on its way to the node."""
+# The states of a node. `_DUE` means that a copy of the query is on its way to the node.
+_UNASKED = np.uint8(0)
+_DOWN = np.uint8(1)
+_ASKED = np.uint8(2)
+_DUE = np.uint8(3)
 
 SORT_BELOW = 64
 """If less than 1 of 64 nodes is new, the new nodes are sorted; otherwise all nodes are scanned."""

@@ -38,7 +38,8 @@ class OwnOverlay:
     def update(self, online: Bools) -> None:
         """Close the links of offline nodes, and let the others dial until they have enough."""
         if (online != self._online).any():
-            self._online, self._graph = online, None
+            self._online = online
+            self._graph = None
             _repair(self._dialled, self._counts, self._draws, online, self._seed, *self._rules)
 
     def graph(self) -> Csr:
@@ -62,7 +63,8 @@ def _repair(
     self_dialled: int,
     dials_most: int,
 ) -> None:
-    size, others = len(online), online.sum() - 1
+    size = len(online)
+    others = online.sum() - 1
     degrees = _close_links(dialled, counts, online)
     failures = np.zeros(size, np.int32)
     tried = np.zeros(dials_most, np.int32)
@@ -70,8 +72,10 @@ def _repair(
     while len(lacking):
         missing = np.maximum(wanted - degrees[lacking], self_dialled - counts[lacking])
         dials = (missing > 0) & (degrees[lacking] < others)
-        lacking, missing = lacking[dials], missing[dials]
-        before, linked = counts.copy(), degrees[lacking]
+        lacking = lacking[dials]
+        missing = missing[dials]
+        before = counts.copy()
+        linked = degrees[lacking]
         for at in range(len(lacking)):
             node = lacking[at]
             at_once = missing[at] * (1 + failures[node] // FAILURES)

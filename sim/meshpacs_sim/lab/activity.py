@@ -32,7 +32,7 @@ class Activity:
             int(activity_at(self._first_hours[online] + hour).sum())
             for hour, online in enumerate(usual_presence(churn, size, seed, WEEK))
         ]
-        self._sums = [0, *accumulate(each * HOUR for each in self._hourly)]
+        self._sums = [0, *accumulate(weight * HOUR for weight in self._hourly)]
         """The integral of the activity until each hour, and until the end of the week."""
         if not self._sums[-1]:
             raise LocalFault(

@@ -33,7 +33,7 @@ def history_groups(scenarios: Sequence[Scenario], workers: int) -> list[list[int
         key = repr(scenario.tree | {"search": None}) if _can_share(scenario) else number
         alike[key].append(number)
     size = min(MAX_GROUP, ceil(len(scenarios) / max(1, workers)))
-    return [each[at : at + size] for each in alike.values() for at in range(0, len(each), size)]
+    return [group[at : at + size] for group in alike.values() for at in range(0, len(group), size)]
 
 
 def _can_share(scenario: Scenario) -> bool:
@@ -59,14 +59,16 @@ class CopyHistory:
         """Go to the first hour of the searches. Only the first run calls `simulate`."""
         if not self._by_hour:
             self._simulation = simulate()
-        self._hour, self._current = 0, None
+        self._hour = 0
+        self._current = None
         return self
 
     def advance(self, when: Micros) -> None:
         """Go to this time of the searches, and simulate the hours that no run has reached yet."""
         self._simulation.advance(when)
         if when // HOUR != self._hour:
-            self._hour, self._current = when // HOUR, None
+            self._hour = when // HOUR
+            self._current = None
 
     def searched_copies(self) -> Copies:
         """The holders of the searched studies in this hour."""

@@ -47,7 +47,10 @@ def described(sweep: Grid) -> str:
     paragraphs = [base.name, *([base.about] if base.about else []), *_paragraphs(base)]
     if len(sweep.points) > 1:
         paragraphs.append(_sweep(sweep))
-    return "\n\n".join(textwrap.fill(" ".join(each.split()), WIDTH) for each in paragraphs) + "\n"
+    return (
+        "\n\n".join(textwrap.fill(" ".join(paragraph.split()), WIDTH) for paragraph in paragraphs)
+        + "\n"
+    )
 
 
 def _paragraphs(scenario: Scenario) -> Iterator[str]:
@@ -82,7 +85,7 @@ def _paragraphs(scenario: Scenario) -> Iterator[str]:
     if scenario.adversaries != NoAdversaries():
         yield f"Adversaries: {_in_words(scenario.adversaries)}"
     for fault in scenario.faults:
-        values = ((each.name, getattr(fault, each.name)) for each in fields(fault)[2:])
+        values = ((field.name, getattr(fault, field.name)) for field in fields(fault)[2:])
         others = ", ".join(f"{name} {_short(value)}" for name, value in values if value)
         yield f"Fault: {fault.kind} after {fault.at_s:,g} s ({others})."
     yield _measure(scenario)
@@ -95,7 +98,7 @@ def _content(content: Content) -> str:
     if not isinstance(content.placement, GivenCounts):
         holders = f"with copies at random nodes. {popularity} {_in_words(content.placement)}"
     else:
-        *first, last = (f"{each:,}" for each in content.copies)
+        *first, last = (f"{count:,}" for count in content.copies)
         nodes = "1 random node" if content.copies == (1,) else f"{last} random nodes"
         if first:
             nodes = f"{', '.join(first)} or {last} random nodes in turn"
@@ -109,7 +112,8 @@ def _content(content: Content) -> str:
 
 
 def _copies(scenario: Scenario) -> str:
-    table, strategy = scenario.copies, brief(scenario.tree["copies"]["strategy"])
+    table = scenario.copies
+    strategy = brief(scenario.tree["copies"]["strategy"])
     if not isinstance(scenario.workload, Workload):
         return (
             f"Copies: the studies of the workload are kept by the strategy {strategy}, from "
@@ -150,9 +154,9 @@ def _sweep(sweep: Grid) -> str:
         listed = f"{seeds[0]} to {seeds[-1]}"
     else:
         listed = ", ".join(map(str, seeds[:8])) + (", …" if len(seeds) > 8 else "")
-    text = f"Sweep: {len(sweep.points):,} runs with seed{'s' * (len(seeds) > 1)} {listed}"
+    text = f"Sweep: {len(sweep.points):,} runs with seed{'s' if len(seeds) > 1 else ''} {listed}"
     if values:
-        varied = "; ".join(f"{key}: {', '.join(each)}" for key, each in values.items())
+        varied = "; ".join(f"{key}: {', '.join(texts)}" for key, texts in values.items())
         text += f" and these values instead of the ones above: {varied}"
     return f"{text}."
 
@@ -161,7 +165,7 @@ def _in_words(value: Any) -> str:
     """The description of a table's class, by its docstring, and its parameters."""
     text = _summary(type(value))
     parameters = ", ".join(
-        f"{each.name} {_short(getattr(value, each.name))}" for each in fields(value)
+        f"{field.name} {_short(getattr(value, field.name))}" for field in fields(value)
     )
     return f"{text.rstrip('.')} ({parameters})." if parameters else text
 
@@ -208,8 +212,9 @@ def tables(kind: type = Scenario, path: str = "") -> Iterator[TableReference]:
     hints = get_type_hints(kind, include_extras=True)
     yield _table(path, kind)
     yield from _lists(path, kind)
-    for each in fields(kind):
-        inner_path, hint = toml_tables.join(path, each.name), toml_tables.required(hints[each.name])
+    for field in fields(kind):
+        inner_path = toml_tables.join(path, field.name)
+        hint = toml_tables.required(hints[field.name])
         choice = toml_tables.one_of(hint)
         if choice is not None:
             catalogues: list[tuple[str, Mapping[str, type]]] = [("", choice.classes)]
@@ -234,26 +239,27 @@ def _table(name: str, kind: type) -> TableReference:
 def _lists(path: str, kind: type) -> Iterator[TableReference]:
     """The references of a dataclass's arrays of tables, such as `[[links.lines]]`."""
     hints = get_type_hints(kind, include_extras=True)
-    for each in fields(kind):
-        inner = get_args(hints[each.name])[:1] if get_origin(hints[each.name]) is tuple else ()
+    for field in fields(kind):
+        inner = get_args(hints[field.name])[:1] if get_origin(hints[field.name]) is tuple else ()
         if inner and is_dataclass(inner[0]) and isinstance(inner[0], type):
-            yield _table(toml_tables.join(path, each.name) + EACH, inner[0])
+            yield _table(toml_tables.join(path, field.name) + EACH, inner[0])
 
 
 def _keys(kind: type) -> Iterator[Key]:
-    hints, texts = get_type_hints(kind, include_extras=True), _field_docstrings(kind)
-    for each in fields(kind):
-        hint = toml_tables.required(hints[each.name])
+    hints = get_type_hints(kind, include_extras=True)
+    texts = _field_docstrings(kind)
+    for field in fields(kind):
+        hint = toml_tables.required(hints[field.name])
         if toml_tables.one_of(hint) is not None or not is_dataclass(hint):
-            yield Key(each.name, _kind(hint), _default(each, hint), texts.get(each.name, ""))
+            yield Key(field.name, _kind(hint), _default(field, hint), texts.get(field.name, ""))
 
 
-def _default(each: "Field[Any]", hint: Any) -> str:
-    value = each.default
+def _default(field: "Field[Any]", hint: Any) -> str:
+    value = field.default
     if value is MISSING:
-        if each.default_factory is MISSING:
+        if field.default_factory is MISSING:
             return ""
-        value = each.default_factory()
+        value = field.default_factory()
     choice = toml_tables.one_of(hint)
     if choice is not None and not choice.words:
         return f'{{ {choice.key} = "{PLAIN if value is None else choice.name_of(value)}" }}'
@@ -263,17 +269,17 @@ def _default(each: "Field[Any]", hint: Any) -> str:
 def _kind(hint: Any) -> str:
     """Type and bounds of a field."""
     if choice := toml_tables.one_of(hint):
-        words = "".join(f'`"{each}"`, ' for each in choice.words)
+        words = "".join(f'`"{word}"`, ' for word in choice.words)
         return f"{words}or a table" if words else "table"
     if get_origin(hint) is Annotated:
         inner, *marks = get_args(hint)
         return _kind(inner) + "".join(map(_bounds, marks))
     if get_origin(hint) is Literal:
-        return ", ".join(f'`"{each}"`' for each in get_args(hint))
+        return ", ".join(f'`"{word}"`' for word in get_args(hint))
     if get_origin(hint) is tuple:
         return f"list of: {_kind(get_args(hint)[0])}"
     if get_args(hint) and get_origin(hint) is not dict:
-        return " or ".join(_kind(each) for each in get_args(hint) if each is not type(None))
+        return " or ".join(_kind(option) for option in get_args(hint) if option is not type(None))
     names = {int: "integer", float: "number", str: "text", bool: "true or false"}
     return names.get(hint, "table")
 
@@ -288,7 +294,8 @@ def _bounds(mark: Any) -> str:
     if high is None:
         return f", {'from' if mark.ge is not None else 'above'} {low:,}"
     upper = f"{high:,}" if high < 1 << 53 else "2^63"
-    first, last = ("" if mark.gt is None else "above "), ("" if mark.lt is None else "below ")
+    first = "" if mark.gt is None else "above "
+    last = "" if mark.lt is None else "below "
     return f", {first}{low:,} to {last}{upper}"
 
 
@@ -300,8 +307,8 @@ def _summary(kind: type) -> str:
 def _field_docstrings(kind: type) -> dict[str, str]:
     """The docstrings below the fields of a dataclass and of its base classes."""
     texts: dict[str, str] = {}
-    for each in filter(is_dataclass, reversed(kind.__mro__)):
-        definition = ast.parse(textwrap.dedent(inspect.getsource(each))).body[0]
+    for base in filter(is_dataclass, reversed(kind.__mro__)):
+        definition = ast.parse(textwrap.dedent(inspect.getsource(base))).body[0]
         assert isinstance(definition, ast.ClassDef)
         name = ""
         for statement in definition.body:
@@ -375,7 +382,7 @@ def _block(alike: list[TableReference], listed: dict[str, Key]) -> str:
     `listed` has the latest entry of each key below this heading. A key whose entry would repeat
     that one is only named, with "as above".
     """
-    lines = [line for each in alike for line in (_label(each), "")]
+    lines = [line for table in alike for line in (_label(table), "")]
     table = alike[0]
     if table.keys and len(alike) > 1:
         lines += [f"The last {len(alike)} have these keys:", ""]
@@ -402,7 +409,7 @@ def _entry(key: Key) -> str:
         return f"- `{key.name}` ({key.kind}; required): {key.means}"
     shown_by_default = key.kind in ("integer", "text", "true or false", "table")
     choices = re.fullmatch(r'(`"\w+"`(, |$))+', key.kind) and re.findall(r"\w+", key.kind)
-    shown_by_meaning = choices and all(f"`{each}`" in key.means for each in choices)
+    shown_by_meaning = choices and all(f"`{choice}`" in key.means for choice in choices)
     shown_by_name = key.name.endswith("percent") and key.kind.endswith(", 0 to 100")
     kind = "" if shown_by_default or shown_by_meaning or shown_by_name else f" ({key.kind})"
     for word in ("integer", "number") if "." in key.default else ("integer",):

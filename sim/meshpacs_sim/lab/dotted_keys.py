@@ -18,9 +18,9 @@ def plain(value: Any) -> Any:
     if hasattr(value, "tolist"):
         value = value.tolist()
     if isinstance(value, Mapping):
-        return {key: plain(each) for key, each in value.items()}
+        return {key: plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple | range):
-        return [plain(each) for each in value]
+        return [plain(item) for item in value]
     return value
 
 
@@ -67,8 +67,8 @@ def value_at(tree: Any, key: str) -> Any:
         return None
     if first.isdecimal():
         return value_at(tree[int(first)], rest) if int(first) < len(tree) else None
-    values = [value_at(each, key) for each in tree]
-    return values[0] if all(each == values[0] for each in values) else values
+    values = [value_at(item, key) for item in tree]
+    return values[0] if all(value == values[0] for value in values) else values
 
 
 def resolved(values: Values, tree: Mapping[str, Any]) -> dict[str, Any]:
@@ -79,7 +79,9 @@ def resolved(values: Values, tree: Mapping[str, Any]) -> dict[str, Any]:
 def _spelt_like(given: Any, actual: Any) -> Any:
     """The value `actual`, without the defaults that `given` has left out."""
     if isinstance(given, dict) and isinstance(actual, dict):
-        return {key: _spelt_like(each, actual[key]) for key, each in given.items() if key in actual}
+        return {
+            key: _spelt_like(value, actual[key]) for key, value in given.items() if key in actual
+        }
     if isinstance(given, list) and isinstance(actual, list) and len(given) == len(actual):
         return list(map(_spelt_like, given, actual))
     if isinstance(given, str) and isinstance(actual, dict):
@@ -98,7 +100,8 @@ def set_values(kind: type, tree: dict[str, Any], values: Values) -> None:
     """
     for key in sorted(values, key=lambda key: key.count(".")):
         table = key.rpartition(".")[0]
-        choice, name = choices(kind).get(table), value_at(tree, table)
+        choice = choices(kind).get(table)
+        name = value_at(tree, table)
         if choice and isinstance(name, str):
             _set(tree, table, {choice.key: name})
         _set(tree, key, values[key])
@@ -120,7 +123,7 @@ def foreign_keys(kind: type, tree: Mapping[str, Any]) -> list[str]:
             selected = toml_tables.selected_class(choice, name, path, tree)
         except toml_tables.InvalidValue:
             continue  # reported when the tables are parsed
-        known = {choice.key, *(each.name for each in fields(selected))}
+        known = {choice.key, *(field.name for field in fields(selected))}
         found += [f"{path}.{key}" for key in table if key not in known]
     return found
 
@@ -134,16 +137,16 @@ def _set(tree: dict[str, Any], path: str, value: Any) -> None:
     *tables, key = path.split(".")
     for depth, table in enumerate(tables, 1):
         inner = tree.setdefault(table, {})
-        if isinstance(inner, list | tuple) and all(isinstance(each, dict) for each in inner):
-            chosen = tree[table] = [dict(each) for each in inner]
+        if isinstance(inner, list | tuple) and all(isinstance(item, dict) for item in inner):
+            chosen = tree[table] = [dict(item) for item in inner]
             rest = path.split(".")[depth:]
             if rest[0].isdecimal() and rest[1:]:
                 chosen = chosen[int(rest.pop(0)) :][:1]
             if not chosen:
                 what = f"there is no such table {table}; the scenario has {len(inner)}"
                 raise LocalFault(f"{path}: {what}.", "They count from 0. Add it first.")
-            for each in chosen:
-                _set(each, ".".join(rest), value)
+            for item in chosen:
+                _set(item, ".".join(rest), value)
             return
         if not isinstance(inner, dict):
             raise LocalFault(f"{path}: {table} is not a table.", "Name a key of a scenario.")

@@ -77,9 +77,11 @@ class EngineRun(Observer):
 
     def __init__(self, inputs: RunInputs, recording: Recording) -> None:
         """Set up the mesh at time 0."""
-        scenario, frozen = inputs.scenario, not inputs.scenario.mesh.repaired
+        scenario = inputs.scenario
+        frozen = not inputs.scenario.mesh.repaired
         graph = inputs.overlay.graph() if frozen else Graph("own overlay", inputs.size, ())
-        self._inputs, self._recording = inputs, recording
+        self._inputs = inputs
+        self._recording = recording
         self._budget_us = to_micros(scenario.search.budget_s)
         if scenario.measure.trace:
             recording.trace = MessageTrace()
@@ -131,7 +133,8 @@ class EngineRun(Observer):
 
     def run(self, progress: Progress) -> None:
         """Send all queries of the scenario, or fewer if their result is precise enough."""
-        measure, world = self._inputs.scenario.measure, self._world
+        measure = self._inputs.scenario.measure
+        world = self._world
         self._sample()
         for query in self._inputs.queries():
             world.run(query.when)
@@ -148,7 +151,8 @@ class EngineRun(Observer):
 
     def close(self) -> None:
         """Complete the recording; also after an interrupted run."""
-        metrics, recording = self._metrics, self._recording
+        metrics = self._metrics
+        recording = self._recording
         for query_id, query in list(self._unsettled.items()):
             # Only after an interrupt. Answered queries lack at most their last messages.
             if query.row.ended:
@@ -188,7 +192,8 @@ class EngineRun(Observer):
             }
 
     def _start(self, query: PlannedQuery) -> None:
-        online, key = self._metrics.online, query.content
+        online = self._metrics.online
+        key = query.content
         if self._clinics:
             self._clinics.advance(self._world.now)
             key = self._clinics.keys()[key]
@@ -199,7 +204,8 @@ class EngineRun(Observer):
             self._send(RunningQuery(row, key))
 
     def _send(self, query: RunningQuery) -> None:
-        row, ttl = query.row, self._inputs.scenario.search.ttls[query.ring]
+        row = query.row
+        ttl = self._inputs.scenario.search.ttls[query.ring]
         if self._world.hosts[row.origin].engine is None:
             row.ended = "lost"
             return
@@ -237,12 +243,13 @@ class EngineRun(Observer):
         query = self._unanswered.pop(query_id, None)
         if query is None:
             return
-        row, metrics = query.row, self._metrics.queries[query_id]
+        row = query.row
+        metrics = self._metrics.queries[query_id]
         row.complete = report.complete
         row.took_us = now - row.asked_us
         if metrics.holders:
             first = self._world.hosts[next(iter(metrics.holders))].node
-            query.hops = next(each.hops for each in report.members if each.node == first)
+            query.hops = next(member.hops for member in report.members if member.node == first)
         elif query.ring + 1 < len(self._inputs.scenario.search.ttls):
             query.ring += 1
             self._world.at(now, lambda: self._send(query))
@@ -253,7 +260,8 @@ class EngineRun(Observer):
     def _record_answer(self, query: RunningQuery, holders: dict[int, Micros]) -> None:
         row = query.row
         if holders:
-            row.discovered, row.hops = True, query.hops
+            row.discovered = True
+            row.hops = query.hops
             row.retrievable |= any(self._world.hosts[node].engine is not None for node in holders)
             row.copies_found = len(holders)
             row.latency_us = min(holders.values()) - row.asked_us
@@ -265,7 +273,8 @@ class EngineRun(Observer):
 
     def _settle(self, query_id: QueryKey) -> None:
         """Add the cost of a query to its row."""
-        metrics, row = self._metrics.settle(query_id), self._unsettled.pop(query_id).row
+        metrics = self._metrics.settle(query_id)
+        row = self._unsettled.pop(query_id).row
         self._suspect_counts.append(len(metrics.suspect))
         row.messages += metrics.messages
         row.bytes += metrics.bytes
@@ -313,11 +322,14 @@ class ProtocolRun(EngineRun):
         call(self._protocol.receive, self._nodes[host], message)
 
     def _send(self, query: RunningQuery) -> None:
-        row, node = query.row, self._nodes[query.row.origin]
+        row = query.row
+        node = self._nodes[query.row.origin]
         own = OwnQuery(row.query, row.origin, query.key)
         self._unanswered[own] = self._unsettled[own] = query
         self._metrics.queries[own] = metrics = QueryMetrics(row.origin, row.query)
-        row.complete, row.took_us, query.node = None, self._budget_us, node
+        row.complete = None
+        row.took_us = self._budget_us
+        query.node = node
 
         def end(_: Node) -> None:
             self._end(self._unanswered.pop(own), metrics.holders)
@@ -378,7 +390,8 @@ class IndexedArchive:
 
     def __init__(self, host: int, holders_of: Callable[[int], Container[int]]) -> None:
         """`holders_of` gives the hosts that have the study with a key."""
-        self._host, self._holders_of = host, holders_of
+        self._host = host
+        self._holders_of = holders_of
 
     def search(self, query: Query) -> tuple[tuple[Row, ...], bool]:
         """The rows that match, and whether there are more than the query's limit."""
@@ -400,7 +413,8 @@ def query_for(content: int) -> Query:
 
 def _record(content: int) -> Record:
     """The study's attributes, the same at every holder; only their size affects results."""
-    family, given = FAMILIES[content % len(FAMILIES)], GIVEN[content // 8 % len(GIVEN)]
+    family = FAMILIES[content % len(FAMILIES)]
+    given = GIVEN[content // 8 % len(GIVEN)]
     date = f"2024{content % 12 + 1:02}{content % 28 + 1:02}"
     modality = MODALITIES[content % len(MODALITIES)]
     return study_record(content + 1, date, modality, f"{family}^{given}", f"{content:08}")

@@ -97,7 +97,7 @@ class Grid:
                 table = replace(table, seeds=len(table.seeds))
         seeds = _seeds(base, overrides.pop("seed", table.seeds), file)
         plans = list(_plans(table, overrides, seeds, file))
-        lacking = [foreign_keys(Scenario, base.tree_with(each.values)) for each in plans]
+        lacking = [foreign_keys(Scenario, base.tree_with(plan.values)) for plan in plans]
         # A key that no point can take is a mistake, unless an override has replaced its class.
         optional = {
             key
@@ -129,7 +129,8 @@ class Grid:
         Raises:
             LocalFault: these are too many runs.
         """
-        points, seeds = self._first_runs(), _seeds(self.base, count, "sweep")
+        points = self._first_runs()
+        seeds = _seeds(self.base, count, "sweep")
         _check_count(len(points) * count, "sweep")
         runs = (run for point, _ in points for run in _with_seeds(point, seeds))
         return replace(self, points=tuple(runs))
@@ -137,16 +138,16 @@ class Grid:
     @property
     def typical(self) -> Scenario:
         """A scenario that is really run: the base if it is, else the first with all seeds."""
-        if any(each.scenario == self.base for each in self.points):
+        if any(point.scenario == self.base for point in self.points):
             return self.base
-        point, _ = max(self._first_runs(), key=lambda each: each[1])
+        point, _ = max(self._first_runs(), key=lambda pair: pair[1])
         return point.scenario
 
     @property
     def text(self) -> str:
         """A scenario file for exactly these runs, with all defaults and a table for each point."""
         tree = self.typical.tree
-        seeds = list(dict.fromkeys(each.scenario.seed for each in self.points))
+        seeds = list(dict.fromkeys(point.scenario.seed for point in self.points))
         lines = [toml_tables.to_toml(tree), "[sweep]", f"seeds = {seeds}"]
         for point, runs in self._first_runs():
             lines += ["", "[[sweep.points]]" if runs == len(seeds) else "[[sweep.once]]"]
@@ -159,8 +160,8 @@ class Grid:
 
     def _first_runs(self) -> list[tuple[Point, int]]:
         """The first run of each point, and the number of its seeds."""
-        counts = Counter(repr(each.values) for each in self.points)
-        first = {repr(each.values): each for each in reversed(self.points)}
+        counts = Counter(repr(point.values) for point in self.points)
+        first = {repr(point.values): point for point in reversed(self.points)}
         return [(first[label], count) for label, count in counts.items()]
 
 
@@ -180,7 +181,7 @@ class _Plan:
 
     def resolve(self, base: Scenario, skipped: Collection[str], file: str) -> Point:
         """Apply all values but those of the `skipped` keys, and label the scenario that results."""
-        values = {key: each for key, each in self.values.items() if key not in skipped}
+        values = {key: value for key, value in self.values.items() if key not in skipped}
         if base.is_made_regular_by(values):
             if "mesh.topology.degree" in self.overrides:
                 raise LocalFault(
@@ -199,7 +200,9 @@ class _Plan:
                 + REAL_DEGREE
             )
         tree = point.scenario.tree
-        of_file = [_without(flat_values(each), self.overrides) for each in (self.point, self.grid)]
+        of_file = [
+            _without(flat_values(values), self.overrides) for values in (self.point, self.grid)
+        ]
         for written in (*of_file, flat_values(self.overrides)):
             for key, actual in resolved(written, tree).items():
                 if actual == written[key]:
@@ -219,8 +222,8 @@ def _plans(
 ) -> Iterator[_Plan]:
     """The points of a sweep. Those of `once` come first, as they may be long."""
     grid = _without(_lists(table.grid, file), overrides)
-    points = [_without(_flat(plain(each)), overrides) for each in table.points] or [{}]
-    once = [_without(_flat(plain(each)), overrides) for each in table.once]
+    points = [_without(_flat(plain(point)), overrides) for point in table.points] or [{}]
+    once = [_without(_flat(plain(point)), overrides) for point in table.once]
     if "seed" in {*grid, *itertools.chain(*points, *once)}:
         raise LocalFault(f"{file}: a grid cannot vary the seed.", "Use sweep.seeds.")
     _check_count(prod(map(len, (points, seeds, *grid.values(), *overrides.values()))), file)
@@ -243,12 +246,12 @@ def _lists(grid: Values, file: str) -> dict[str, list[Any]]:
 
 
 def _combinations(grid: Overrides) -> list[Values]:
-    return [dict(zip(grid, each, strict=True)) for each in itertools.product(*grid.values())]
+    return [dict(zip(grid, values, strict=True)) for values in itertools.product(*grid.values())]
 
 
 def _without(values: Values, keys: Collection[str]) -> Values:
     """The values that are neither at nor below one of these keys."""
-    return {key: each for key, each in values.items() if not any(is_within(key, k) for k in keys)}
+    return {key: value for key, value in values.items() if not any(is_within(key, k) for k in keys)}
 
 
 def _seeds(base: Scenario, wanted: int | Sequence[int], file: str) -> list[int]:
@@ -257,7 +260,7 @@ def _seeds(base: Scenario, wanted: int | Sequence[int], file: str) -> list[int]:
     if not given:
         raise LocalFault(f"{file}: the sweep has no seed, and so no run.", "Set sweep.seeds = 5.")
     _check_count(len(given), file)
-    seeds = [Scenario.of({"seed": each}, file).seed for each in given]
+    seeds = [Scenario.of({"seed": seed}, file).seed for seed in given]
     if len(set(seeds)) < len(seeds):
         raise LocalFault(f"{file}: two runs are the same.", "Remove the repeated seed.")
     return seeds
@@ -277,7 +280,8 @@ def _changes(
 ) -> Iterator[tuple[str, Any]]:
     """The values of a point that turn the tables `before` into `after`, and the `swept` ones."""
     for name, value in after.items():
-        key, old = toml_tables.join(path, name), before.get(name)
+        key = toml_tables.join(path, name)
+        old = before.get(name)
         if not (isinstance(value, dict) and isinstance(old, dict)):
             if value != old or key in swept:
                 yield key, value
@@ -325,7 +329,7 @@ def brief(value: Any) -> str:
         if not value:
             return "nothing"
         name, *parameters = value.items()
-        others = ", ".join(f"{key} {each}" for key, each in parameters)
+        others = ", ".join(f"{key} {value}" for key, value in parameters)
         return f"{name[1]} ({others})" if others else str(name[1])
     if isinstance(value, list | tuple):
         return "[" + ", ".join(map(brief, value)) + "]"

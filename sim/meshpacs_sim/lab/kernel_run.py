@@ -44,7 +44,8 @@ class KernelRun:
     """Runs the searches of one scenario and records their results."""
 
     def __init__(self, inputs: RunInputs, recording: Recording) -> None:
-        self._inputs, self._recording = inputs, recording
+        self._inputs = inputs
+        self._recording = recording
         self._online: Bools = np.ones(inputs.size, np.bool_)
         self._presence = (
             Presence(inputs.churn, inputs.seed("world"), inputs.size) if inputs.churn else None
@@ -72,7 +73,8 @@ class KernelRun:
 
     def close(self) -> None:
         """Complete the recording; also after an interrupted run."""
-        recording, presence = self._recording, self._presence
+        recording = self._recording
+        presence = self._presence
         recording.loads = {"node": list(range(len(self._load))), "received": self._load}
         recording.messages = [
             ("search", kind.name.lower(), int(count), int(count) * SIZES[kind])
@@ -115,10 +117,13 @@ class KernelRun:
             self._online = np.array(self._presence.at(when), np.bool_)
 
     def _search(self, batch: Sequence[PlannedQuery]) -> None:
-        inputs, online = self._inputs, self._online
+        inputs = self._inputs
+        online = self._online
         rows = [
-            inputs.new_row(each, inputs.origin_of(replace(each, when=self._now), online), online)
-            for each in batch
+            inputs.new_row(
+                arrival, inputs.origin_of(replace(arrival, when=self._now), online), online
+            )
+            for arrival in batch
         ]
         sent = [row for row in rows if row.origin >= 0]
         searches = Searches(
@@ -168,7 +173,7 @@ def _batches(
     queries: Iterator[PlannedQuery], size: int, faults: Sequence[PlannedFault]
 ) -> Iterator[list[PlannedQuery]]:
     """Batches of at most `size` queries, during which no fault begins or ends."""
-    changes = sorted(when for each in faults for when in (each.from_us, each.until_us))
+    changes = sorted(when for fault in faults for when in (fault.from_us, fault.until_us))
     for _, period in groupby(queries, lambda query: bisect_right(changes, query.when)):
         while batch := list(islice(period, size)):
             yield batch

@@ -40,14 +40,14 @@ def import_current(name: str) -> ModuleType:
     """Import a module, and import it again if its files have changed since the last import."""
     files = _files_of(name)
     digests = _digests(files)
-    loaded = [each for each, file in files.items() if _loaded_file(each) == file]
+    loaded = [name for name, file in files.items() if _loaded_file(name) == file]
     if name in _imported:
         is_stale = _imported[name] != digests
     else:  # the user's own import may be older than the files
-        is_stale = any(files[each].stat().st_mtime > _STARTED for each in loaded)
-    for each in loaded if is_stale else ():
-        del sys.modules[each]
-        package, _, attribute = each.rpartition(".")
+        is_stale = any(files[name].stat().st_mtime > _STARTED for name in loaded)
+    for stale_module in loaded if is_stale else ():
+        del sys.modules[stale_module]
+        package, _, attribute = stale_module.rpartition(".")
         with suppress(KeyError, AttributeError):
             delattr(sys.modules[package], attribute)
     if name not in sys.modules:
@@ -85,8 +85,8 @@ def has_notebook_class(table: Any) -> bool:
 def _own_classes(table: Any) -> Iterator[type]:
     if type(table).__module__.partition(".")[0] not in OUR_PACKAGES:
         yield type(table)
-    for each in fields(table):
-        if is_dataclass(inner := getattr(table, each.name)):
+    for field in fields(table):
+        if is_dataclass(inner := getattr(table, field.name)):
             yield from _own_classes(inner)
 
 
@@ -110,7 +110,7 @@ def _own_line(error: Exception, *classes: type) -> str:
     for frame, line in traceback.walk_tb(error.__traceback__):
         if (module := frame.f_globals.get("__name__")) in _imported or _is_own(module):
             places.append((frame.f_code, line))
-    places = [each for each in places if each[0].co_filename != "<string>"]  # made by @dataclass
+    places = [place for place in places if place[0].co_filename != "<string>"]  # made by @dataclass
     return f" ({Path(places[-1][0].co_filename).name}, line {places[-1][1]})" if places else ""
 
 
@@ -168,20 +168,26 @@ def _files_of(name: str) -> dict[str, Path]:
         file = Path(spec.origin) if spec and spec.origin else None
     if file is None or not file.is_file():
         return {}
-    root = file.parents[min(name.count(".") + (file.stem == "__init__"), len(file.parents) - 1)]
-    files, left = {name: file}, [name] if file.suffix == ".py" else []
+    depth = name.count(".") + (1 if file.stem == "__init__" else 0)
+    root = file.parents[min(depth, len(file.parents) - 1)]
+    files = {name: file}
+    left = [name] if file.suffix == ".py" else []
     while left:
         module = left.pop()
         package = module if files[module].stem == "__init__" else module.rpartition(".")[0]
-        for each in _imports(files[module].read_bytes(), package):
-            parts = each.split(".")
-            if each in files or parts[0] in OUR_PACKAGES or (_is_library(root) and parts[0] != top):
+        for imported in _imports(files[module].read_bytes(), package):
+            parts = imported.split(".")
+            if (
+                imported in files
+                or parts[0] in OUR_PACKAGES
+                or (_is_library(root) and parts[0] != top)
+            ):
                 continue
             path = root.joinpath(*parts)
             for candidate in (path / "__init__.py", path.with_suffix(".py")):
-                if each not in files and candidate.is_file():
-                    files[each] = candidate
-                    left.append(each)
+                if imported not in files and candidate.is_file():
+                    files[imported] = candidate
+                    left.append(imported)
     return files
 
 
@@ -195,10 +201,10 @@ def _imports(source: bytes, package: str) -> tuple[str, ...]:
     with suppress(SyntaxError, ImportError):  # the import reports these
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Import):
-                names += [each.name for each in node.names]
+                names += [alias.name for alias in node.names]
             elif isinstance(node, ast.ImportFrom):
                 base = importlib.util.resolve_name("." * node.level + (node.module or ""), package)
-                names += [f"{base}.{each.name}" for each in node.names]
+                names += [f"{base}.{alias.name}" for alias in node.names]
     return tuple(
         name.rsplit(".", cut)[0] for name in names if name for cut in range(name.count(".") + 1)
     )
@@ -223,10 +229,10 @@ def _definition(value: Any, seen: set[int]) -> Iterator[str]:
     elif isinstance(value, int | float | str | bytes | None):
         yield repr(value)
     elif isinstance(value, tuple):
-        for each in value:
-            yield from _definition(each, seen)
+        for item in value:
+            yield from _definition(item, seen)
     elif isinstance(value, frozenset):
-        yield from sorted("".join(_definition(each, seen)) for each in value)
+        yield from sorted("".join(_definition(item, seen)) for item in value)
     elif isinstance(value, CodeType):
         yield from _definition((value.co_code, value.co_names, value.co_consts), seen)
     elif isinstance(value, type | FunctionType | ModuleType) and id(value) not in seen:
@@ -245,7 +251,7 @@ def _parts(value: type | FunctionType | ModuleType) -> tuple[Any, ...]:
 
 
 def _global_names(code: CodeType) -> Iterator[str]:
-    yield from (each.argval for each in dis.get_instructions(code) if each.opname == "LOAD_GLOBAL")
+    yield from (op.argval for op in dis.get_instructions(code) if op.opname == "LOAD_GLOBAL")
     for inner in code.co_consts:
         if isinstance(inner, CodeType):
             yield from _global_names(inner)

@@ -9,7 +9,9 @@ from collections import Counter, defaultdict
 from math import isfinite
 
 PREFIX = "own_"
-PER_QUERY, TOTAL, MEAN = "_per_query", "_total", "_mean"
+PER_QUERY = "_per_query"
+TOTAL = "_total"
+MEAN = "_mean"
 
 MAX_MEASURES = 100
 """Maximum names in a run. More come from a name that contains a query or a node."""
@@ -20,7 +22,7 @@ _NAME = re.compile(r"\w{1,60}", re.ASCII)
 def label_of(key: str) -> str:
     """Describe an own measure in words: `own_index_size_mean` is "index size: mean"."""
     endings = {PER_QUERY: " per query", TOTAL: ": total of a run", MEAN: ": mean"}
-    end = next((each for each in endings if key.endswith(each)), "")
+    end = next((ending for ending in endings if key.endswith(ending)), "")
     return key.removeprefix(PREFIX).removesuffix(end).replace("_", " ") + endings.get(end, "")
 
 

@@ -67,7 +67,7 @@ class QueryRow:
 
 
 _TYPES: dict[Any, str] = {Int32: "int32", int: "int64", float: "float64", str: "string"}
-QUERIES = pa.schema((each.name, _TYPES.get(each.type, "bool")) for each in fields(QueryRow))
+QUERIES = pa.schema((field.name, _TYPES.get(field.type, "bool")) for field in fields(QueryRow))
 
 LOADS = pa.schema(
     [
@@ -151,12 +151,13 @@ class Results:
 
 def table(name: str, columns: Mapping[str, Any]) -> Any:
     """A table with the schema that `SCHEMAS` has for `name`; missing columns are null."""
-    schema, length = SCHEMAS[name], len(next(iter(columns.values())))
+    schema = SCHEMAS[name]
+    length = len(next(iter(columns.values())))
     arrays = [
-        pa.array(columns[each.name], each.type)
-        if each.name in columns
-        else pa.nulls(length, each.type)
-        for each in schema
+        pa.array(columns[field.name], field.type)
+        if field.name in columns
+        else pa.nulls(length, field.type)
+        for field in schema
     ]
     return pa.Table.from_arrays(arrays, schema=schema)
 
@@ -169,7 +170,8 @@ def read(folder: Path, files: Collection[str]) -> Results:
     """
     tables = {}
     for name, schema in SCHEMAS.items():
-        parquet, csv = folder / f"{name}.parquet", folder / f"{name}.csv"
+        parquet = folder / f"{name}.parquet"
+        csv = folder / f"{name}.csv"
         try:
             if parquet.name in files:
                 whole = _with_further_columns(schema, pyarrow.parquet.read_schema(parquet).names)
@@ -251,20 +253,22 @@ class Recording:
     def count_traffic_of_queries(self, interval: Micros) -> None:
         """Count the whole cost of each query in the interval in which it was asked."""
         messages = size = 0
-        key, until = ("search", ""), interval
+        key = ("search", "")
+        until = interval
         for row in self.rows:
             while until < row.asked_us:
                 self.count_traffic(until, {key: messages}, {key: size})
                 until += interval
-            messages, size = messages + row.messages, size + row.bytes
+            messages = messages + row.messages
+            size = size + row.bytes
         if self.rows:
             self.count_traffic(self.rows[-1].asked_us, {key: messages}, {key: size})
 
     def _traffic_table(self) -> Any:
         rows = [
-            (since, until, each, messages[each] - messages_before[each], size[each] - before[each])
+            (since, until, kind, messages[kind] - messages_before[kind], size[kind] - before[kind])
             for (since, messages_before, before), (until, messages, size) in pairwise(self._traffic)
-            for each in sorted(self._traffic[-1][1])
+            for kind in sorted(self._traffic[-1][1])
         ]
         return _of_rows("traffic", rows)
 

@@ -109,6 +109,6 @@ def write_files(files: dict[str, bytes], folder: Path) -> list[str]:
         for name in names:
             if os.path.lexists(folder / name):
                 spare = (folder / f"{name}.{number}" for number in count(1))
-                (folder / name).rename(next(each for each in spare if not os.path.lexists(each)))
+                (folder / name).rename(next(path for path in spare if not os.path.lexists(path)))
             (folder / (name + PART)).rename(folder / name)
-        return sorted(each.name for each in folder.iterdir() if each.name not in files)
+        return sorted(path.name for path in folder.iterdir() if path.name not in files)

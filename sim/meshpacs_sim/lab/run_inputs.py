@@ -207,13 +207,16 @@ class RunInputs:
         return self._kernel_copies()
 
     def _kernel_copies(self) -> CopySimulation:
-        table, contents = self.scenario.copies, self.scenario.content.contents
+        table = self.scenario.copies
+        contents = self.scenario.content.contents
         simulation = simulation_of(table, self._calendar(), self.seed("world"), contents)
         simulation.run(self._note_days)
         return simulation
 
     def _engine_copies(self) -> ClinicMesh:
-        scenario, table, seed = self.scenario, self.scenario.copies, self.seed("world")
+        scenario = self.scenario
+        table = self.scenario.copies
+        seed = self.seed("world")
         calendar = self._calendar()
         patients = self._patient_queries
         assert not isinstance(patients, PatientQueries)
@@ -257,7 +260,8 @@ class RunInputs:
     @cached_property
     def _fixed_copies(self) -> Copies:
         """The holders of each study, after earlier searches have left their copies."""
-        copies, content = self._placed_copies(), self.scenario.content
+        copies = self._placed_copies()
+        content = self.scenario.content
         if isinstance(content.replication, NoReplication):
             return copies
         return after_searches(
@@ -270,7 +274,8 @@ class RunInputs:
         )
 
     def _placed_copies(self) -> Copies:
-        content, seed = self.scenario.content, self.seed("copies")
+        content = self.scenario.content
+        seed = self.seed("copies")
         if isinstance(self._patient_queries, PatientQueries):
             holders = self._patient_queries.holders
         elif isinstance(content.placement, GivenCounts):
@@ -289,11 +294,9 @@ class RunInputs:
         if self.file_numbers and isinstance(workload, WorkloadFile):
             workload = NumberedDiary(workload, self.file_numbers)
         # Only `arrivals` is used, which user-defined classes also have.
-        work, seed, measure = (
-            cast("Clinics", workload),
-            self.seed("workload"),
-            self.scenario.measure,
-        )
+        work = cast("Clinics", workload)
+        seed = self.seed("workload")
+        measure = self.scenario.measure
         if not self.scenario.copies.days:
             return PatientQueries(work, seed, self.size)
         start = to_micros(measure.warm_up_s)
@@ -313,8 +316,10 @@ class RunInputs:
 
     def queries(self) -> Iterator[PlannedQuery]:
         """All queries of the run in time order. Without `[copies]`, they can be read only once."""
-        measure, workload = self.scenario.measure, self.scenario.workload
-        start, duration = to_micros(measure.warm_up_s), to_micros(measure.duration_s)
+        measure = self.scenario.measure
+        workload = self.scenario.workload
+        start = to_micros(measure.warm_up_s)
+        duration = to_micros(measure.duration_s)
         queries = (
             self._random_queries(workload, start)
             if isinstance(workload, Workload)
@@ -326,7 +331,7 @@ class RunInputs:
 
     def _workload_queries(self, start: Micros) -> Iterator[PlannedQuery]:
         assert self._patient_queries is not None
-        queries = (each for each in self._patient_queries.queries() if each.when >= start)
+        queries = (query for query in self._patient_queries.queries() if query.when >= start)
         for number, query in enumerate(queries):
             yield PlannedQuery(number, query.when, query.content, query.origin)
 
@@ -339,7 +344,8 @@ class RunInputs:
         return None
 
     def _random_queries(self, workload: Workload, start: Micros) -> Iterator[PlannedQuery]:
-        draws, sums = Draws(self.seed("workload"), b"wishes"), self.popularity
+        draws = Draws(self.seed("workload"), b"wishes")
+        sums = self.popularity
         activity = self._activity
         elapsed = 0
         for number in count():
@@ -456,10 +462,11 @@ def weights(count: int, exponent: float) -> list[int]:
     """
     if not exponent:
         return [1] * count
-    exact, power = Context(prec=40), Decimal(repr(exponent))
+    exact = Context(prec=40)
+    power = Decimal(repr(exponent))
     scale = Decimal(1 << 32)
     numbers = (exact.multiply(scale, exact.power(Decimal(i), -power)) for i in range(1, count + 1))
-    return [max(1, int(each.to_integral_value())) for each in numbers]
+    return [max(1, int(number.to_integral_value())) for number in numbers]
 
 
 def _random_holders(content: Content, seed: int, size: int) -> Iterator[tuple[int, ...]]:

@@ -97,9 +97,13 @@ def run(
         LocalFault: the scenario cannot be run.
     """
     scenario = Scenario.of(scenario.tree)  # checks scenarios made in Python like those from files
-    digest, files = scenario.digest, scenario.inputs  # before the user can edit them
-    started, clock = datetime.now(UTC), time.monotonic()
-    inputs, interrupted = RunInputs(scenario, progress, history), False
+    # Read the inputs before the user can edit them.
+    digest = scenario.digest
+    files = scenario.inputs
+    started = datetime.now(UTC)
+    clock = time.monotonic()
+    inputs = RunInputs(scenario, progress, history)
+    interrupted = False
     engine = ProtocolRun if isinstance(scenario.search, SearchProtocol) else EngineRun
     searches = engine if scenario.fidelity == "engine" else KernelRun
     with naming_own_lines(scenario):
@@ -215,7 +219,7 @@ def summary(finished: Run) -> list[str]:
     table = finished.results.queries
     count = len(table)
     warnings = *unused_keys([finished.scenario]), *finished.manifest.get("warnings", ())
-    limits = [f"warning: {each}" for each in warnings]
+    limits = [f"warning: {warning}" for warning in warnings]
     if finished.scenario.viewers.count:
         return [*limits, *viewers_summary(finished.scenario.viewers, finished.results.totals)]
     if finished.manifest["interrupted"]:
@@ -225,7 +229,7 @@ def summary(finished: Run) -> list[str]:
         return [*limits, *_lists_summary(finished), "no query was sent"]
     copies = _copies_summary(finished)
     found = sum(table["discovered"].to_pylist())
-    latencies = sorted(each for each in table["latency_us"].to_pylist() if each >= 0)
+    latencies = sorted(latency for latency in table["latency_us"].to_pylist() if latency >= 0)
     messages, size, reached = (
         sum(table[name].to_pylist()) / count for name in ("messages", "bytes", "reached")
     )
@@ -285,7 +289,8 @@ def _copies_summary(finished: Run) -> list[str]:
     )
     requests = f"a copy was online for {', '.join(served)}"
     needed = totals["copies_made"] - totals["copies_needless"]
-    lost, lost_early = totals["studies_lost"], totals["studies_lost_before_copy"]
+    lost = totals["studies_lost"]
+    lost_early = totals["studies_lost_before_copy"]
     fullest = totals["fullest"] * finished.scenario.mesh.size / max(1, totals["copies_held"])
     text = f"""\
 {finished.scenario.copies.days} days and the searches: {totals["studies"]:,.0f} studies
@@ -298,7 +303,9 @@ fullest clinic holds {fullest:.2f} times the mean"""
     if moved := totals.get("copies_moved"):
         text += f"\n{moved:,.0f} moves, at most {totals['most_moves']:.0f} of a study between uses"
     if searches := totals.get("searches"):
-        warned, covered = (totals[f"searches_{each}"] / searches for each in ("warned", "covered"))
+        warned, covered = (
+            totals[f"searches_{outcome}"] / searches for outcome in ("warned", "covered")
+        )
         text += (
             f"\n{warned + covered:.1%} of searches met an absent clinic, and {warned:.1%} warned"
         )

@@ -142,7 +142,8 @@ class Content:
             ValueError: there are too many copies, or too few.
         """
         if not isinstance(self.placement, GivenCounts):
-            most, budget = self.contents * nodes, self.placement.budget
+            most = self.contents * nodes
+            budget = self.placement.budget
             if not self.contents <= budget <= most:
                 raise ValueError(
                     f"has content.placement.budget {budget:,}, and {self.contents:,} contents on "
@@ -261,7 +262,7 @@ class Scenario:
             )
         if self.links.reachable_percent < 100 and not self.mesh.repaired:
             raise ValueError('has links.reachable_percent, which takes mesh.overlay = "own"')
-        if any(each.bps for each in self.faults) and not self.links.lines:
+        if any(fault.bps for fault in self.faults) and not self.links.lines:
             raise ValueError("has faults.bps, which takes links.lines; `[{}]` sets no other limit")
         if isinstance(self.search, SearchProtocol):
             if isinstance(self.adversaries, Liars):
@@ -277,7 +278,7 @@ class Scenario:
             "measure.trace": self.measure.trace,
             "the table links": self.links != Conditions(),
             "the table adversaries": self.adversaries != NoAdversaries(),
-            "a faults.kind other than crash": any(each.kind != "crash" for each in self.faults),
+            "a faults.kind other than crash": any(fault.kind != "crash" for fault in self.faults),
             "a roads.model that is neither uniform nor constant": not isinstance(
                 self.roads, Latency | Constant
             ),
@@ -382,9 +383,9 @@ class Scenario:
             tree["mesh"]["topology"] = {"kind": "regular"}  # the default of release 0.2.0
         if values.get("fidelity", self.fidelity) != self.fidelity:
             # The other fidelity's strategy of this name may lack keys that nobody has set.
-            for each in fields(self.search):
-                if getattr(self.search, each.name) == each.default:
-                    tree["search"].pop(each.name, None)
+            for field in fields(self.search):
+                if getattr(self.search, field.name) == field.default:
+                    tree["search"].pop(field.name, None)
         dotted_keys.set_values(Scenario, tree, dotted_keys.as_tables(Scenario, values))
         return tree
 
@@ -408,7 +409,8 @@ def differences(old: str, new: Scenario) -> str:
         tree["mesh"]["overlay"] = new.mesh.overlay
     with suppress(LocalFault):  # a key or a value no longer exists
         tree = Scenario.of(tree).tree
-    before, after = flat_values(tree), flat_values(new.tree)
+    before = flat_values(tree)
+    after = flat_values(new.tree)
     keys = [key for key in {**before, **after} if before.get(key) != after.get(key)]
     listed = [
         f"{key} was {_short(before, key)}, is {_short(after, key)}"
@@ -487,7 +489,7 @@ def make_paths_absolute(tree: Any, folder: Path) -> None:
                     tree[key] = str(folder / value)
                 elif isinstance(value, list):
                     tree[key] = [
-                        str(folder / each) if isinstance(each, str) else each for each in value
+                        str(folder / item) if isinstance(item, str) else item for item in value
                     ]
 
 

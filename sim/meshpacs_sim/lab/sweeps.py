@@ -125,8 +125,8 @@ class Sweep:
         if index is None:
             raise LocalFault(f"{folder} has no sweep.", "Name a folder that a sweep has written.")
         runs = []
-        for each in index["runs"]:
-            listed = FinishedRun(each["values"], each["seed"], folder / RUNS / each["folder"])
+        for entry in index["runs"]:
+            listed = FinishedRun(entry["values"], entry["seed"], folder / RUNS / entry["folder"])
             if tree := listed.tree:  # before 0.6.0, the index could have values that never ran
                 listed = replace(listed, values=resolved(listed.values, tree))
             runs.append(listed)
@@ -134,10 +134,10 @@ class Sweep:
 
     def done(self) -> Iterator[FinishedRun]:
         """The finished runs, except those made by an earlier version of the program."""
-        for each in self.runs:
-            manifest = read_manifest(each.folder)
+        for finished in self.runs:
+            manifest = read_manifest(finished.folder)
             if manifest and (self.code is None or runner.is_by(manifest, self.code)):
-                yield each
+                yield finished
 
     def table(self, name: str = "queries") -> Any:
         """One table of all finished runs, with a column for each swept key and for the seed.
@@ -149,8 +149,8 @@ class Sweep:
         done = list(self.done())
         if not done:
             raise LocalFault(f"{self.folder} has no finished run.", "Run the sweep again.")
-        labels = [{**each.values, "seed": each.seed} for each in done]
-        results = (read_tables(each.folder, checked_files(each.folder)) for each in done)
+        labels = [{**run.values, "seed": run.seed} for run in done]
+        results = (read_tables(run.folder, checked_files(run.folder)) for run in done)
         tables = [getattr(result, name) for result in results]
         if any(table is None for table in tables):
             raise LocalFault(
@@ -161,11 +161,15 @@ class Sweep:
     @property
     def warnings(self) -> list[str]:
         """The warnings of all finished runs, each once."""
-        manifests = (read_manifest(each.folder) or {} for each in self.done())
-        texts = dict.fromkeys(text for each in manifests for text in each.get("warnings", ()))
+        manifests = (read_manifest(run.folder) or {} for run in self.done())
+        texts = dict.fromkeys(
+            text for manifest in manifests for text in manifest.get("warnings", ())
+        )
         index = _read_index(self.folder) or {}
         unused = index.get("unused_keys", [])
-        for key in dict.fromkeys(key for each in self.runs for key in flat_values(each.values)):
+        for key in dict.fromkeys(
+            key for finished in self.runs for key in flat_values(finished.values)
+        ):
             if not any(text.startswith(f"{key} ") for text in unused) and self._is_idle(key):
                 unused.append(f"{key} had no effect: all its values gave identical tables.")
         return [*index.get("warnings", ()), *unused, *texts]
@@ -173,9 +177,9 @@ class Sweep:
     def _is_idle(self, key: str) -> bool:
         """Whether some runs differ only in this key, and all such runs have identical tables."""
         alike = defaultdict(list)
-        for each in self.done():
-            others = sorted((flat_values(each.values) | {key: None}).items())
-            alike[each.seed, repr(others)].append(each.folder)
+        for finished in self.done():
+            others = sorted((flat_values(finished.values) | {key: None}).items())
+            alike[finished.seed, repr(others)].append(finished.folder)
         pairs = [pair for folders in alike.values() for pair in pairwise(folders)]
         return bool(pairs) and not any(
             any(cmpfiles(*pair, files_of_run(pair[0]) - {MANIFEST_FILE, SCENARIO_FILE}, False)[1:])
@@ -193,7 +197,8 @@ def label_columns(runs: Sequence[tuple[Values, Mapping[str, Any]]]) -> list[dict
 
 
 def _label(tree: Mapping[str, Any], key: str) -> Any:
-    value, choice = value_at(tree, key), choices(Scenario).get(key)
+    value = value_at(tree, key)
+    choice = choices(Scenario).get(key)
     return value[choice.key] if choice and isinstance(value, dict) else plain(value)
 
 
@@ -202,15 +207,15 @@ def joined(labels: Sequence[Mapping[str, Any]], tables: Sequence[Any]) -> Any:
 
     A label that is a table gets a column for each of its keys, and a list becomes text.
     """
-    rows = [flat_values(each) for each in labels]
-    owner = pa.array([at for at, each in enumerate(tables) for _ in range(len(each))], pa.int32())
+    rows = [flat_values(label) for label in labels]
+    owner = pa.array([at for at, table in enumerate(tables) for _ in range(len(table))], pa.int32())
     whole = pa.concat_tables(tables, promote_options="default")  # own measures may differ
     keys = sorted(dict.fromkeys(key for row in rows for key in row), key=lambda key: key == "seed")
     for place, key in enumerate(keys):
         values = [row.get(key) for row in rows]
-        kinds = {type(each) for each in values if each is not None}
+        kinds = {type(value) for value in values if value is not None}
         if not (kinds <= {int, float} or kinds in ({str}, {bool})):
-            values = [None if each is None else brief(each) for each in values]
+            values = [None if value is None else brief(value) for value in values]
         whole = whole.add_column(place, key, pa.array(values).take(owner))
     return whole
 
@@ -280,7 +285,8 @@ def run_grid(
     missing = [
         at for at, point in enumerate(runs.points) if not _is_finished(point.scenario, folders[at])
     ]
-    before, total = len(runs.points) - len(missing), len(runs.points)
+    before = len(runs.points) - len(missing)
+    total = len(runs.points)
     progress(before, total, before)
     scenarios = [runs.points[at].scenario for at in missing]
     failed = defaultdict[str, list[str]](list)
@@ -405,7 +411,9 @@ def run_on_dask(
 
 
 def _groups(scenarios: Sequence[Scenario], workers: int) -> list[RunGroup]:
-    return [{at: scenarios[at].tree for at in each} for each in history_groups(scenarios, workers)]
+    return [
+        {at: scenarios[at].tree for at in group} for group in history_groups(scenarios, workers)
+    ]
 
 
 def _run_all(group: RunGroup, form: Format) -> list[tuple[int, Outcome]]:
@@ -431,7 +439,7 @@ def _run_one(tree: dict[str, Any], form: Format, history: CopyHistory | None) ->
         return str(error)
     except Exception as error:  # noqa: BLE001 - a fault of one strategy must not end the sweep
         frames = traceback.extract_tb(error.__traceback__)
-        place = [each for each in frames if "site-packages" not in each.filename][-1]
+        place = [frame for frame in frames if "site-packages" not in frame.filename][-1]
         return (
             f"{type(error).__name__}: {error} ({Path(place.filename).name}, line {place.lineno})."
         )
@@ -478,12 +486,12 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
             )
     if index is None and folder.exists() and any(folder.iterdir()):
         raise LocalFault(f"{folder} has files, but no sweep.", "Name another folder with --out.")
-    names = {each.scenario.name for each in runs.points}
+    names = {point.scenario.name for point in runs.points}
     index = {
         "name": names.pop() if len(names) == 1 else base.name,
         "base": base.digest,
         "text": base.text,
-        "unused_keys": unused_keys(each.scenario for each in runs.points),
+        "unused_keys": unused_keys(point.scenario for point in runs.points),
         "warnings": runs.warnings,
         "code": runner.program_version(),
         "runs": [

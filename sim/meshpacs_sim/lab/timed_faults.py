@@ -88,12 +88,12 @@ def plan_faults(tables: Sequence[Fault], seed: int, size: int) -> list[PlannedFa
         from_us = round(fault.at_s * SECOND)
         until_us = from_us + max(1, round(fault.for_s * SECOND)) if fault.for_s else FOREVER
         planned.append(PlannedFault(fault, frozenset(nodes), from_us, until_us))
-    return sorted(planned, key=lambda each: each.from_us)
+    return sorted(planned, key=lambda event: event.from_us)
 
 
 def with_crashes(churn: Churn | None, planned: Sequence[PlannedFault]) -> Churn | None:
     """A churn model in which crashed nodes are offline; None means that all are always online."""
-    crashes = tuple(each for each in planned if each.fault.kind == "crash")
+    crashes = tuple(event for event in planned if event.fault.kind == "crash")
     return _ChurnWithCrashes(churn, crashes) if crashes else churn
 
 
@@ -103,7 +103,7 @@ class _ChurnWithCrashes:
     crashes: tuple[PlannedFault, ...]
 
     def spans(self, seed: int, node: int) -> Iterator[Span]:
-        crashes = [each for each in self.crashes if node in each.nodes]
+        crashes = [crash for crash in self.crashes if node in crash.nodes]
         for span in spans_of(self.churn, seed, node) if self.churn else [Span(0, FOREVER)]:
             up_us = span.up_us
             for crash in crashes:
@@ -130,22 +130,25 @@ def schedule_faults(world: World, planned: Sequence[PlannedFault]) -> None:
 
     def change_network() -> None:
         size = len(world.hosts)
-        groups, delays_us, bps = [0] * size, [0] * size, list(usual_bps)
-        for number, each in enumerate(planned):
-            for node in each.nodes if each.from_us <= world.now < each.until_us else ():
-                groups[node] |= (each.fault.kind == "partition") << number
-                delays_us[node] += round(each.fault.delay_ms * MILLISECOND)
-                for queue in (node, size + node) if each.fault.bps else ():
-                    bps[queue] = min(bps[queue] or each.fault.bps, each.fault.bps)
+        groups = [0] * size
+        delays_us = [0] * size
+        bps = list(usual_bps)
+        for number, event in enumerate(planned):
+            for node in event.nodes if event.from_us <= world.now < event.until_us else ():
+                if event.fault.kind == "partition":
+                    groups[node] |= 1 << number
+                delays_us[node] += round(event.fault.delay_ms * MILLISECOND)
+                for queue in (node, size + node) if event.fault.bps else ():
+                    bps[queue] = min(bps[queue] or event.fault.bps, event.fault.bps)
         faults.partition(world, groups)
         network.delay(delays_us)
         for limited, limit in zip(queues, bps, strict=True):
             limited.bps = limit
 
-    for each in planned:
-        if each.fault.kind == "crash":
-            world.at(each.from_us, partial(cut_power, each.nodes))
+    for event in planned:
+        if event.fault.kind == "crash":
+            world.at(event.from_us, partial(cut_power, event.nodes))
         else:
-            world.at(each.from_us, change_network)
-            if each.until_us < FOREVER:
-                world.at(each.until_us, change_network)
+            world.at(event.from_us, change_network)
+            if event.until_us < FOREVER:
+                world.at(event.until_us, change_network)

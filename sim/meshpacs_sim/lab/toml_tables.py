@@ -45,18 +45,19 @@ def parse(kind: type, table: object, path: str = "", top: Mapping[str, Any] | No
     """
     if not isinstance(table, dict):
         raise InvalidValue(path, "is not a table", f"Write [{path}] and its keys below.")
-    known = [each.name for each in fields(kind)]
+    known = [field.name for field in fields(kind)]
     for key in table:
         if key not in known:
             keys = f"Known keys here: {', '.join(known)}." if known else "It has no keys."
             raise InvalidValue(join(path, key), "is not known", _suggestion(key, known) or keys)
-    hints, values = get_type_hints(kind, include_extras=True), {}
+    hints = get_type_hints(kind, include_extras=True)
+    values = {}
     top = table if top is None else top
-    for each in fields(kind):
-        key_path = join(path, each.name)
-        if each.name in table:
-            values[each.name] = _parse_value(hints[each.name], table[each.name], key_path, top)
-        elif each.default is MISSING and each.default_factory is MISSING:
+    for field in fields(kind):
+        key_path = join(path, field.name)
+        if field.name in table:
+            values[field.name] = _parse_value(hints[field.name], table[field.name], key_path, top)
+        elif field.default is MISSING and field.default_factory is MISSING:
             raise InvalidValue(key_path, "is missing", "It has no default.")
     try:
         return kind(**values)
@@ -110,7 +111,7 @@ def _parse_value(hint: Any, value: object, path: str, top: Mapping[str, Any]) ->
     if is_dataclass(inner) and isinstance(inner, type):
         if not isinstance(value, list | tuple):
             raise InvalidValue(path, "is not a list of tables", f"Write [[{path}]] for each.")
-        return tuple(parse(inner, each, f"{path}[{n}]", top) for n, each in enumerate(value))
+        return tuple(parse(inner, item, f"{path}[{n}]", top) for n, item in enumerate(value))
     if isinstance(value, float) and not math.isfinite(value):
         raise InvalidValue(path, f"is {value}", "Write a finite number.")
     kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
@@ -152,7 +153,8 @@ def selected_class(choice: OneOf, name: object, path: str, top: Mapping[str, Any
         InvalidValue: there is no such class.
     """
     classes = choice.other_classes.get(str(top.get(choice.depends_on)), choice.classes)
-    key_path, names = join(path, choice.key), f"It is one of {', '.join(classes)}."
+    key_path = join(path, choice.key)
+    names = f"It is one of {', '.join(classes)}."
     if name is None:
         raise InvalidValue(key_path, "is missing", names)
     if isinstance(name, str) and name in classes:
@@ -189,8 +191,10 @@ def _import_class(name: str, members: tuple[str, ...], path: str) -> type:
         ) from error
     if not (isinstance(kind, type) and is_dataclass(kind)):
         raise InvalidValue(path, f"names {name}, which is not a dataclass", "Use @dataclass.")
-    field_names = {each.name for each in fields(kind)}
-    missing = [each for each in members if each not in field_names and not hasattr(kind, each)]
+    field_names = {field.name for field in fields(kind)}
+    missing = [
+        member for member in members if member not in field_names and not hasattr(kind, member)
+    ]
     if missing:
         raise InvalidValue(path, f"names {name}, which lacks {', '.join(missing)}", "Define it.")
     return kind
@@ -210,12 +214,12 @@ def dump(value: Any, hint: Any = None) -> dict[str, Any]:
     if hint is not None and (choice := one_of(hint)):
         table[choice.key] = choice.name_of(value)
     hints = get_type_hints(type(value), include_extras=True)
-    for each in fields(value):
-        inner = getattr(value, each.name)
+    for field in fields(value):
+        inner = getattr(value, field.name)
         if is_dataclass(inner):
-            table[each.name] = dump(inner, hints[each.name])
+            table[field.name] = dump(inner, hints[field.name])
         elif inner is not None:
-            table[each.name] = msgspec.to_builtins(inner)
+            table[field.name] = msgspec.to_builtins(inner)
     return table
 
 
@@ -263,7 +267,9 @@ def line_of(path: str, text: str) -> int:
 
     This is not a TOML parser: keys of an inline table have the line of that table.
     """
-    table, best, length = "", 0, 0
+    table = ""
+    best = 0
+    length = 0
     counts: dict[str, int] = {}
     for number, line in enumerate(text.splitlines(), 1):
         if header := _HEADER.match(line):
@@ -274,7 +280,8 @@ def line_of(path: str, text: str) -> int:
         else:
             continue
         if (path == here or path.startswith(here + ".")) and len(here) > length:
-            best, length = number, len(here)
+            best = number
+            length = len(here)
     return best
 
 

@@ -68,14 +68,16 @@ def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
     values = flat_values(scenario.tree)
     for table, key in (("search", "strategy"), ("workload", "kind"), ("churn", "model")):
         if ":" in values[f"{table}.{key}"]:
-            values = {name: each for name, each in values.items() if not name.startswith(table)}
+            values = {name: value for name, value in values.items() if not name.startswith(table)}
     for key, causes, patterns in RULES:
         if values.get(key) in causes:
             yield patterns, f"{key} is {str(values[key]).lower()}"
     for unused, (key, needed) in NEEDS.items():
         if values.get(key) != needed:
             yield unused, f"{key} is not {needed}"
-    search, copies, links = values.get("search.strategy"), scenario.copies, scenario.links
+    search = values.get("search.strategy")
+    copies = scenario.copies
+    links = scenario.links
     if copies.demand == "lookups" and not copies.requests_a_day:
         yield _REQUESTS, "copies.requests_a_day is 0"
     if scenario.viewers.count:
@@ -102,7 +104,7 @@ def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
     ):
         if values.get(key):
             yield replaced, f"{key} replaces it"
-    if not (links.loss_ppm or any(each.loss_ppm for each in links.roads)):
+    if not (links.loss_ppm or any(road.loss_ppm for road in links.roads)):
         yield "links.rto_us", "no segment is lost"
     if values.get("workload.kind") == "clinics" and not copies.days:
         yield "workload.modalities workload.before_days", "copies.days is 0"
@@ -114,9 +116,10 @@ def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
 
 def _changed_keys(table: Any, path: str = "") -> Iterator[str]:
     """The keys that do not have their defaults. Stored scenarios spell out all the others."""
-    for each in fields(table):
-        key, value = join(path, each.name), getattr(table, each.name)
-        default = each.default if each.default_factory is MISSING else each.default_factory()
+    for field in fields(table):
+        key = join(path, field.name)
+        value = getattr(table, field.name)
+        default = field.default if field.default_factory is MISSING else field.default_factory()
         if type(value) is not type(default) if is_dataclass(value) else value != default:
             yield key
         if is_dataclass(value):
@@ -125,11 +128,14 @@ def _changed_keys(table: Any, path: str = "") -> Iterator[str]:
 
 def unused_keys(scenarios: Iterable[Scenario]) -> list[str]:
     """A warning for each key that has an effect in none of the scenarios that set it."""
-    warnings, used = {}, set()
+    warnings = {}
+    used = set()
     for scenario in scenarios:
-        rules = [(each, why) for patterns, why in _unused(scenario) for each in patterns.split()]
+        rules = [
+            (pattern, why) for patterns, why in _unused(scenario) for pattern in patterns.split()
+        ]
         for key in _changed_keys(scenario):
-            if reasons := [why for each, why in rules if fnmatchcase(key, each)]:
+            if reasons := [why for pattern, why in rules if fnmatchcase(key, pattern)]:
                 warnings[key] = f"{key} has no effect, because {reasons[0]}."
             else:
                 used.add(key)

@@ -39,14 +39,17 @@ class ViewersRun:
         """Add a row to `availability`."""
         study = self._study
         has = np.array([browser.has for browser in study.browsers])
-        nodes = len(has) + (study.lost_us < 0)
+        nodes = len(has)
+        if study.lost_us < 0:  # the clinic is still online
+            nodes += 1
         row = (study.now, nodes, int(has.any(axis=0).sum()), has.size, int(has.sum()))
         self._recording.samples.append(row)
         return row
 
     def close(self) -> None:
         """Complete the recording; also after an interrupted run."""
-        study, recording = self._study, self._recording
+        study = self._study
+        recording = self._recording
         *_, copies_up = self._sample()
         recording.loads = {
             "node": range(len(study.up)),
@@ -59,7 +62,7 @@ class ViewersRun:
             "clinic_sent": study.clinic_sent,
             "clinic_lost_us": study.lost_us,
             "leaves_held": copies_up / len(study.browsers),
-            **{f"complete_us_{each.number}": each.complete_us for each in study.browsers},
+            **{f"complete_us_{browser.number}": browser.complete_us for browser in study.browsers},
         }
 
 

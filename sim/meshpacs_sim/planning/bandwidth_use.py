@@ -59,10 +59,12 @@ class BandwidthUse:
     def __init__(
         self, evaluation: Evaluation, variant: Variant, site: int, *, is_upload: bool
     ) -> None:
-        plan, engine = evaluation.plan, evaluation.engine
+        plan = evaluation.plan
+        engine = evaluation.engine
         messages = (engine.up if is_upload else engine.down)[site]
         mbit = plan.site[site].up_mbit if is_upload else plan.site[site].down_mbit
-        full_bytes, full_hours = FULL * to_bps(mbit) * 3600 / 8, 0
+        full_bytes = FULL * to_bps(mbit) * 3600 / 8
+        full_hours = 0
         sums = [[0] * 5 for _ in range(HOURS)]
         counts = [0] * HOURS
         for repetition in variant.repetitions:
@@ -70,11 +72,14 @@ class BandwidthUse:
             for hour, (image, message) in enumerate(zip(images, messages, strict=True)):
                 upkeep = message.total - message.queries
                 sizes = (message.queries, upkeep, image.fetched, image.copied, image.relayed)
-                full_hours += sum(sizes) > full_bytes
+                if sum(sizes) > full_bytes:
+                    full_hours += 1
                 counts[hour % HOURS] += 1
                 for kind, size in enumerate(sizes):
                     sums[hour % HOURS][kind] += size
-        self.site, self.is_upload, self.mbit = site, is_upload, mbit
+        self.site = site
+        self.is_upload = is_upload
+        self.mbit = mbit
         self.hours = tuple(
             HourlyLoad(*(Fraction(size, count) for size in sizes)) if count else HourlyLoad()
             for sizes, count in zip(sums, counts, strict=True)
@@ -132,13 +137,16 @@ class TransferTimes:
 
     def __init__(self, variant: Variant, selects: Callable[[Transfer], bool]) -> None:
         networks = [repetition.network for repetition in variant.repetitions]
-        selected = [each for network in networks for each in network.transfers if selects(each)]
-        finished = [each for each in selected if each.done >= 0]
-        self.count, self.unfinished = len(selected), len(selected) - len(finished)
-        self.minutes = sorted(each.done + 1 - each.first_minute for each in finished)
+        selected = [
+            transfer for network in networks for transfer in network.transfers if selects(transfer)
+        ]
+        finished = [transfer for transfer in selected if transfer.done >= 0]
+        self.count = len(selected)
+        self.unfinished = len(selected) - len(finished)
+        self.minutes = sorted(transfer.done + 1 - transfer.first_minute for transfer in finished)
         """Durations of the finished transfers."""
-        self.unsent_bytes = sum(each.left for each in selected)
-        self.late = sum(_is_late(variant, each, networks[0].minute) for each in selected)
+        self.unsent_bytes = sum(transfer.left for transfer in selected)
+        self.late = sum(_is_late(variant, transfer, networks[0].minute) for transfer in selected)
         """Transfers, finished or not, that took more than `LATE_MINUTES` with both sites open."""
 
     def within(self, share: Fraction) -> int | None:
@@ -152,12 +160,14 @@ class TransferTimes:
 
 def copies_from(variant: Variant, site: int) -> TransferTimes:
     """The durations of the copies that a site sends, counted from when the study is made."""
-    return TransferTimes(variant, lambda each: each.src == site and COPY <= each.rank < MOVE)
+    return TransferTimes(
+        variant, lambda transfer: transfer.src == site and COPY <= transfer.rank < MOVE
+    )
 
 
 def fetches_to(variant: Variant, site: int) -> TransferTimes:
     """The durations of a site's fetches, counted from when a holder answers."""
-    return TransferTimes(variant, lambda each: each.dst == site and each.rank == FETCH)
+    return TransferTimes(variant, lambda transfer: transfer.dst == site and transfer.rank == FETCH)
 
 
 def _is_late(variant: Variant, transfer: Transfer, end: int) -> bool:
@@ -183,7 +193,8 @@ def warnings_of(evaluation: Evaluation) -> list[str]:
 
 
 def _opening_hour_warnings(evaluation: Evaluation) -> Iterator[str]:
-    sites, week = evaluation.plan.site, evaluation.planned.week
+    sites = evaluation.plan.site
+    week = evaluation.planned.week
     for number, site in enumerate(sites):
         if not week.sites[number]:
             yield f"{site.name} is never open: studies made there are not available."
@@ -202,7 +213,8 @@ def _opening_hour_warnings(evaluation: Evaluation) -> Iterator[str]:
 
 
 def _relay_warnings(evaluation: Evaluation) -> Iterator[str]:
-    plan, week = evaluation.plan, evaluation.planned.week
+    plan = evaluation.plan
+    week = evaluation.planned.week
     if not plan.reachable:
         yield (
             "No site can be dialled, so none can search or fetch from another. Open the mesh port "
@@ -257,7 +269,8 @@ def _copy_warnings(evaluation: Evaluation) -> Iterator[str]:
 
 
 def _precision_warnings(evaluation: Evaluation) -> Iterator[str]:
-    lookups, count = evaluation.planned.lookups(), len(evaluation.works[0].lookups)
+    lookups = evaluation.planned.lookups()
+    count = len(evaluation.works[0].lookups)
     if lookups < FEW_LOOKUPS:
         yield (
             f"Only {lookups} priors from elsewhere were looked up in all repetitions, so the shares"

@@ -34,8 +34,10 @@ class StudyCopies:
 
         If the plan has `least`, sites are chosen by hours and space, as real nodes choose them.
         """
-        self._work, self._others = work, copies - 1
-        plan, sites = work.plan, range(len(week.sites))
+        self._work = work
+        self._others = copies - 1
+        plan = work.plan
+        sites = range(len(week.sites))
         self._reachable = [week.ever_connected_with(site) for site in sites]
         self._hours = [_usual_hours(week, site) for site in sites]
         self._nodes = [NodeId(bytes([site])) for site in sites]
@@ -84,7 +86,8 @@ class StudyCopies:
         if not self._moves:
             return []
         old = study._replace(number=study.number - study.turn, when=-1)
-        now, later = self.copied_to(study), self.copied_to(old)
+        now = self.copied_to(study)
+        later = self.copied_to(old)
         hubs = [site for site in now if site not in later and is_always_on(self._hours[site])]
         targets = [site for site in later if site not in now]
         moves = [(old, hub, target) for hub, target in zip(hubs, targets, strict=False)]
@@ -138,7 +141,8 @@ class StudyCopies:
         """The site, of those with unlimited space, that gets an extra copy for its hours."""
         if not self._moves:
             return None
-        holders, least = (study.site, *self.copied_to(study)), self._others + 1
+        holders = (study.site, *self.copied_to(study))
+        least = self._others + 1
         nodes = tuple(self._nodes[site] for site in holders)
         facts = policy.Study(str(study.number), 0.0, least, least, most=least + 1, holders=nodes)
         able = self._candidates(study, self._limited.union(holders))

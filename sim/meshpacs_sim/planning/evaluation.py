@@ -91,15 +91,15 @@ class Variant:
 
     def lookups(self, site: int | None = None) -> int:
         """Number of lookups of other sites' priors in all repetitions, at one site or all sites."""
-        return sum(len(each.availabilities(site)) for each in self.repetitions)
+        return sum(len(repetition.availabilities(site)) for repetition in self.repetitions)
 
     def share(self, availability: PriorAvailability, site: int | None = None) -> Estimate | None:
         """The share of these lookups with this availability; None if there are none."""
         # In the order of time: with few repetitions, the interval depends on the autocorrelation.
         shares = share_over(
             [
-                [found is availability for found in each.availabilities(site)]
-                for each in self.repetitions
+                [found is availability for found in repetition.availabilities(site)]
+                for repetition in self.repetitions
             ]
         )
         return None if shares is None else shares.estimate
@@ -179,7 +179,9 @@ def evaluate(plan: Plan, progress: Progress, *, thorough: bool = False) -> Evalu
                 Repetition(work, week, variant.copies, simulated.get(key), engine.message_bytes)
             )
             step()
-    same = sum(each.open_sites(planned.week) == engine.answered(each) for each in works[0].lookups)
+    same = sum(
+        lookup.open_sites(planned.week) == engine.answered(lookup) for lookup in works[0].lookups
+    )
     return Evaluation(plan, works, engine, same, thorough, variants)
 
 

@@ -62,8 +62,8 @@ def parse_hours(text: str) -> Spans:
 
 def shifted(spans: Iterable[tuple[int, int]], minutes: int) -> Spans:
     """Merge spans and shift them by `minutes`, wrapping around the end of the week."""
-    is_open = {(each + minutes) % WEEK for start, end in spans for each in range(start, end)}
-    edges = sorted(is_open ^ {each + 1 for each in is_open})
+    is_open = {(minute + minutes) % WEEK for start, end in spans for minute in range(start, end)}
+    edges = sorted(is_open ^ {minute + 1 for minute in is_open})
     return tuple(zip(edges[::2], edges[1::2], strict=True))
 
 

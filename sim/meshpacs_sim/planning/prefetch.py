@@ -91,12 +91,16 @@ class PrefetchModel:
         holders_of: Callable[[Study], int],
         network: TransferModel,
     ) -> None:
-        self._work, self._settings, self._week = work, settings, week
-        self._holders_of, self._network = holders_of, network
-        sites, last = work.plan.site, work.plan.days * DAY - settings.read_minutes
+        self._work = work
+        self._settings = settings
+        self._week = week
+        self._holders_of = holders_of
+        self._network = network
+        sites = work.plan.site
+        last = work.plan.days * DAY - settings.read_minutes
         self.results = [PrefetchResult() for _ in sites]
-        appointments = [each for each in self._appointments() if each.minute < last]
-        self._unknown = deque(sorted(appointments, key=lambda each: each.known_minute))
+        appointments = [visit for visit in self._appointments() if visit.minute < last]
+        self._unknown = deque(sorted(appointments, key=lambda visit: visit.known_minute))
         self._unread = deque(appointments)
         self._waiting: list[list[_Appointment]] = [[] for _ in sites]
         """By site, the known appointments that lack priors, in their order."""
@@ -113,7 +117,9 @@ class PrefetchModel:
                 yield self._appointment(study, comes=False)
 
     def _appointment(self, study: Study, *, comes: bool) -> _Appointment:
-        plan, settings, site = self._work.plan, self._settings, study.site
+        plan = self._work.plan
+        settings = self._settings
+        site = study.site
         counter = 0 if comes else 1 << 20
 
         def uniform() -> float:
@@ -129,12 +135,14 @@ class PrefetchModel:
             booked = minute + int(60 * settings.lead_hours * log(1 - uniform()))
             midnight = minute - (minute + plan.minutes_ahead(site)) % DAY
             known = max(0, booked, midnight - settings.days * DAY)
-        sums = [*accumulate(s.studies_per_day * (n != site) for n, s in enumerate(plan.site))]
+        rates = (0 if at == site else other.studies_per_day for at, other in enumerate(plan.site))
+        sums = [*accumulate(rates)]
         priors: dict[Prior, _Prior] = {}
         while uniform() * (1 + settings.priors_a_patient) >= 1:  # a geometric distribution
             is_elsewhere = sums[-1] and 100 * uniform() < plan.elsewhere_percent
             maker = bisect_right(sums, uniform() * sums[-1]) if is_elsewhere else site
-            age, count = uniform(), self._work.old_count(maker)
+            age = uniform()
+            count = self._work.old_count(maker)
             old = self._work.old_study(maker, int(age * count))
             described = Prior(str(len(priors)), f"{age:.12f}", region())
             is_opened = 100 * uniform() < settings.opened_percent
@@ -149,10 +157,11 @@ class PrefetchModel:
         site.
         """
         if online not in appointment.selections:
-            priors, sites = appointment.priors, online | 1 << appointment.site
-            found = (each for each, prior in priors.items() if prior.holders & sites)
+            priors = appointment.priors
+            sites = online | 1 << appointment.site
+            found = (candidate for candidate, prior in priors.items() if prior.holders & sites)
             chosen = choose_priors(appointment.regions, found, self._settings.priors)
-            appointment.selections[online] = [priors[each] for each in chosen]
+            appointment.selections[online] = [priors[candidate] for candidate in chosen]
         return appointment.selections[online]
 
     def step(self, minute: int) -> None:
@@ -163,7 +172,7 @@ class PrefetchModel:
         while self._unknown and self._unknown[0].known_minute <= minute:
             new = self._unknown.popleft()
             if any(prior.lacking for prior in self._selected(new)):
-                insort(self._waiting[new.site], new, key=lambda each: each.minute)
+                insort(self._waiting[new.site], new, key=lambda visit: visit.minute)
                 changed[new.site] = True
         while self._unread and self._unread[0].minute + self._settings.read_minutes <= minute:
             changed[self._unread[0].site] = True
@@ -178,9 +187,9 @@ class PrefetchModel:
 
     def _dispatch(self, site: int) -> None:
         self._waiting[site] = waiting = [
-            each for each in self._waiting[site] if any(p.lacking for p in self._selected(each))
+            visit for visit in self._waiting[site] if any(p.lacking for p in self._selected(visit))
         ]
-        lacking = (p for each in waiting for p in self._selected(each, self._online) if p.lacking)
+        lacking = (p for visit in waiting for p in self._selected(visit, self._online) if p.lacking)
         chosen = next_fetches(lacking, self._sources)
         for prior in self._running[site]:
             if prior not in chosen or (prior.transfer and ~self._online >> prior.transfer.src & 1):
@@ -202,8 +211,11 @@ class PrefetchModel:
 
     def _read(self, appointment: _Appointment) -> None:
         """A physician opens priors. A user's fetch takes over those that have not arrived."""
-        site, selected = appointment.site, self._selected(appointment)
-        result, since, until = self.results[site], appointment.known_minute, appointment.minute + 1
+        site = appointment.site
+        selected = self._selected(appointment)
+        result = self.results[site]
+        since = appointment.known_minute
+        until = appointment.minute + 1
         if appointment in self._waiting[site]:
             self._waiting[site].remove(appointment)
         for prior in appointment.priors.values():
@@ -217,8 +229,11 @@ class PrefetchModel:
             elif prior.size_elsewhere:
                 met = self._week.first_common_minute(since, until, site, prior.holders) is not None
                 result.opened += 1
-                result.local += not prior.left
-                result.online_in_time += met
-                result.local_if_online += met and not prior.left
+                if not prior.left:
+                    result.local += 1
+                if met:
+                    result.online_in_time += 1
+                if met and not prior.left:
+                    result.local_if_online += 1
                 if prior.left and self._online >> site & 1 and self._sources(prior):
                     self._begin(FETCH, prior)

@@ -74,7 +74,8 @@ class EngineAnswers:
 
 def simulate_lookups(work: PlanWorkload, week: SharedWeek, progress: Progress) -> EngineAnswers:
     """Simulate all days of a plan with the real protocol, and send all its lookups."""
-    plan, size = work.plan, len(work.plan.site)
+    plan = work.plan
+    size = len(work.plan.site)
     hours = plan.days * 24
     answers = EngineAnswers(
         up=[[MessageBytes() for _ in range(hours)] for _ in range(size)],
@@ -106,7 +107,8 @@ def simulate_lookups(work: PlanWorkload, week: SharedWeek, progress: Progress) -
             before[site] = sums
         progress(hour + 1, hours)
     world.run(world.now + LAST_QUERIES_US)
-    answers.refused, answers.events = working.failed.total(), world.events
+    answers.refused = working.failed.total()
+    answers.events = world.events
     _read_reports(answers, world, working)
     return answers
 
@@ -120,7 +122,8 @@ def _read_reports(answers: EngineAnswers, world: World, working: Working) -> Non
             site = world.index[member.node]
             if site != arrival.origin and member.status is Status.ANSWERED:
                 answered_by |= 1 << site
-                found_by |= bool(member.rows) << site
+                if member.rows:
+                    found_by |= 1 << site
         # `_arrivals` has put the lookup's number into `study`.
         answers.answered_by[arrival.study] = answered_by
         answers.found_by[arrival.study] = found_by
@@ -133,13 +136,13 @@ def _arrivals(work: PlanWorkload, week: SharedWeek) -> Iterator[Arrival]:
     Copying is assumed to take no time.
     """
     copies = StudyCopies(work, week, work.plan.holders)
-    old = {each.study.number: each.study for each in work.lookups if each.study.when < 0}
+    old = {lookup.study.number: lookup.study for lookup in work.lookups if lookup.study.when < 0}
     for study in old.values():
         yield from _stored(study, copies)
-    new = (each for study in work.studies for each in _stored(study, copies))
+    new = (arrival for study in work.studies for arrival in _stored(study, copies))
     lookups = (
-        Arrival(each.when, each.site, EXACT, each.study.number, each.number)
-        for each in work.lookups
+        Arrival(lookup.when, lookup.site, EXACT, lookup.study.number, lookup.number)
+        for lookup in work.lookups
     )
     yield from merge(new, lookups, key=lambda arrival: arrival.when)
 
@@ -155,7 +158,8 @@ class _QueryBytesCounter(Observer):
     """Counts the bytes of queries and answers by site, direction and hour."""
 
     def __init__(self, answers: EngineAnswers, hours: int) -> None:
-        self._answers, self._hours = answers, hours
+        self._answers = answers
+        self._hours = hours
 
     def sent(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
         """Count a message as upload and as download."""

@@ -57,7 +57,9 @@ class Repetition:
         Without `answers`, every open site is assumed to answer. The bandwidth that `message_bytes`
         takes is not available for images.
         """
-        self._work, self._week, self._answers = work, week, answers
+        self._work = work
+        self._week = week
+        self._answers = answers
         plan = work.plan
         self._copies = StudyCopies(work, week, copies)
         self.network = TransferModel(
@@ -87,9 +89,9 @@ class Repetition:
     def availabilities(self, site: int | None = None) -> list[PriorAvailability]:
         """The availability of each looked-up prior from another site, at one site or all sites."""
         return [
-            each.availability
-            for each in self.results
-            if each.is_from_elsewhere and site in {None, each.lookup.site}
+            result.availability
+            for result in self.results
+            if result.is_from_elsewhere and site in {None, result.lookup.site}
         ]
 
     def count(self, availability: PriorAvailability, site: int | None = None) -> int:
@@ -97,7 +99,8 @@ class Repetition:
         return self.availabilities(site).count(availability)
 
     def _run(self) -> None:
-        work, end = self._work, self._work.plan.days * DAY
+        work = self._work
+        end = self._work.plan.days * DAY
         events: Iterable[Study | Lookup] = merge(
             work.studies, work.lookups, key=lambda event: event.when
         )
@@ -137,7 +140,9 @@ class Repetition:
             self.network.begin(MOVE, moved.number, source, target, moved.size_bytes)
 
     def _look_up(self, lookup: Lookup) -> None:
-        study, site, minute = lookup.study, lookup.site, lookup.when // MINUTE_US
+        study = lookup.study
+        site = lookup.site
+        minute = lookup.when // MINUTE_US
         holders = self._holders_of(study)
         availability = PriorAvailability.AT_ONCE
         if not holders >> site & 1:

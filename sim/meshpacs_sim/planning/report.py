@@ -56,7 +56,7 @@ def write(evaluation: Evaluation, out: Path) -> list[Path]:
 def html_of(evaluation: Evaluation) -> bytes:
     """The HTML page."""
     plan = evaluation.plan
-    plots = "".join(html_page.figure(each.title, each.inline()) for each in _plots(evaluation))
+    plots = "".join(html_page.figure(plot.title, plot.inline()) for plot in _plots(evaluation))
     planned, *others = (
         "".join(html_page.table(table) for table in tables.bandwidth_tables(evaluation, variant))
         for variant in evaluation.variants
@@ -90,7 +90,9 @@ def html_of(evaluation: Evaluation) -> bytes:
 
 def _plots(evaluation: Evaluation) -> list[Plot]:
     """Availability and load of the uploads by hour of the week."""
-    plan, planned, reachability = evaluation.plan, evaluation.planned, evaluation.reachability
+    plan = evaluation.plan
+    planned = evaluation.planned
+    reachability = evaluation.reachability
     available: list[Row] = [
         (
             site.name,
@@ -136,8 +138,8 @@ def _site_rows(evaluation: Evaluation) -> Iterable[dict[str, object]]:
     for variant in evaluation.variants:
         for number, site in enumerate(evaluation.plan.site):
             counts = [
-                sum(repetition.count(each, number) for repetition in variant.repetitions)
-                for each in PriorAvailability
+                sum(repetition.count(availability, number) for repetition in variant.repetitions)
+                for availability in PriorAvailability
             ]
             row = {"variant": variant.name, "copies": variant.copies, "site": site.name}
             columns = "priors_from_elsewhere", "at_once", "later_that_day", "not"
@@ -145,7 +147,8 @@ def _site_rows(evaluation: Evaluation) -> Iterable[dict[str, object]]:
 
 
 def _hour_rows(evaluation: Evaluation) -> Iterable[dict[str, object]]:
-    planned, reachability = evaluation.planned, evaluation.reachability
+    planned = evaluation.planned
+    reachability = evaluation.reachability
     counts = [[[0] * len(PriorAvailability) for _ in range(HOURS)] for _ in evaluation.plan.site]
     for repetition in planned.repetitions:
         for result in repetition.results:

@@ -26,8 +26,11 @@ _FIRST_NEW = 1 << 39
 """Number of a site's first study during the simulated days; older ones have lower numbers."""
 
 _REPEAT = word(b"plan repeat")
-_STUDIES, _LOOKUPS = word(b"plan studies"), word(b"plan questions")
-_STUDY, _ORDER, _LOOKUP = word(b"plan study"), word(b"plan order"), word(b"plan question")
+_STUDIES = word(b"plan studies")
+_LOOKUPS = word(b"plan questions")
+_STUDY = word(b"plan study")
+_ORDER = word(b"plan order")
+_LOOKUP = word(b"plan question")
 
 
 class Study(NamedTuple):
@@ -60,7 +63,8 @@ class Lookup(NamedTuple):
 
     def open_sites(self, week: SharedWeek) -> int:
         """The other sites that should answer: those that are open and can be connected."""
-        mask, origin = week.mask(self.when // MINUTE_US), 1 << self.site
+        mask = week.mask(self.when // MINUTE_US)
+        origin = 1 << self.site
         return mask & ~origin if mask & origin else 0
 
 
@@ -105,7 +109,7 @@ class PlanWorkload:
         """The expected size of the studies that a site made before the simulated days."""
         sums = self._modality_sums[site]
         frequencies = [high - low for low, high in pairwise((0, *sums))]
-        mean_bytes = fmean([each.mean_bytes for each in MODALITIES], frequencies)
+        mean_bytes = fmean([modality.mean_bytes for modality in MODALITIES], frequencies)
         return self.old_count(site) * self._busy_shares[site] * mean_bytes
 
     def fetches_images(self, lookup: Lookup) -> bool:
@@ -118,7 +122,9 @@ class PlanWorkload:
         """The times of a Poisson process whose rate follows the site's activity."""
         if not per_day or not sums[-1]:
             return
-        gaps, position, turn = exponential(), 0, 0
+        gaps = exponential()
+        position = 0
+        turn = 0
         while True:
             gap = gaps[pick(draw(self.seed, site, purpose, 2 * turn))]
             position += max(1, gap * max(days) // (per_day * SCALE))
@@ -146,10 +152,11 @@ class PlanWorkload:
         return tuple(others)
 
     def _lookup(self, site: int, turn: int, when: Micros) -> Lookup:
-        number, plan = (site << _SITE_SHIFT) + turn, self.plan
+        number = (site << _SITE_SHIFT) + turn
+        plan = self.plan
         maker = site
         rates = [
-            0 if other == site else each.studies_per_day for other, each in enumerate(plan.site)
+            0 if other == site else clinic.studies_per_day for other, clinic in enumerate(plan.site)
         ]
         elsewhere = self._below(number, _LOOKUP, 0, 100) < plan.elsewhere_percent
         if any(rates) and (elsewhere or not plan.site[site].studies_per_day):
@@ -178,12 +185,14 @@ def _modality_sums(plan: Plan, site: int) -> list[int]:
 def _activity(plan: Plan, shared_week: SharedWeek, site: int) -> tuple[list[int], list[int]]:
     """Running sums of a site's activity in each minute, and the activity of each weekday."""
     ahead = plan.minutes_ahead(site)
-    week, days = [0] * WEEK, [0] * 8
+    week = [0] * WEEK
+    days = [0] * 8
     for start, end, mask in shared_week.stretches(0, WEEK):
         if mask >> site & 1:
             for minute in range(start, end):
                 local = (minute + ahead) % WEEK
-                day, hour = local // DAY, local % DAY // 60
+                day = local // DAY
+                hour = local % DAY // 60
                 week[minute] = OFFICE[hour] * clinics.WEEK[day]
                 days[day] += week[minute]
     sums = list(accumulate(week[minute % WEEK] for minute in range(plan.days * DAY)))

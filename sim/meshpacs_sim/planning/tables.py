@@ -42,7 +42,9 @@ def summary(evaluation: Evaluation) -> list[str]:
     if not planned.lookups():
         return ["Nobody looked up a prior that was made at another site.", *prefetch]
     lookups = plain(planned.lookups() / len(planned.repetitions))
-    at_once, later, never = (_percent(planned.share(each)) for each in PriorAvailability)
+    at_once, later, never = (
+        _percent(planned.share(availability)) for availability in PriorAvailability
+    )
     text = (
         f"Of the {lookups} priors that are looked up in {evaluation.plan.days} days and were made"
         f" at another site, {at_once} are available at once, {later} later on the same day, and"
@@ -58,15 +60,16 @@ def prefetched(variant: Variant, site: int | None = None) -> PrefetchResult:
     """The prefetch counts summed over all repetitions, of one site or of all sites."""
     results = (
         astuple(result)
-        for each in variant.repetitions
-        for number, result in enumerate(each.prefetched)
+        for repetition in variant.repetitions
+        for number, result in enumerate(repetition.prefetched)
         if site in {None, number}
     )
     return PrefetchResult(*map(sum, zip(*results, strict=True)))
 
 
 def _prefetch_cells(variant: Variant, site: int | None = None) -> list[str]:
-    found, repeats = prefetched(variant, site), len(variant.repetitions)
+    found = prefetched(variant, site)
+    repeats = len(variant.repetitions)
     shares = (found.local, found.opened), (found.local_if_online, found.online_in_time)
     sizes = found.bytes, found.no_show_bytes, found.unopened_bytes
     return [
@@ -92,14 +95,16 @@ def prefetch_tables(evaluation: Evaluation) -> list[Table]:
         return []
     sites = enumerate(evaluation.plan.site)
     rows = [[site.name, *_prefetch_cells(evaluation.planned, number)] for number, site in sites]
-    rows += [[f"all sites, {each.name}", *_prefetch_cells(each)] for each in evaluation.variants]
+    rows += [
+        [f"all sites, {variant.name}", *_prefetch_cells(variant)] for variant in evaluation.variants
+    ]
     heads = ["", "opened", "there in time", "if a holder was online", "GB", "GB for no-shows"]
     return [Table("Prefetched priors", [*heads, "GB not opened"], rows)]
 
 
 def _variant_summary(evaluation: Evaluation, variant: Variant) -> str:
     before, after = (
-        _percent(each.share(PriorAvailability.AT_ONCE)) for each in (evaluation.planned, variant)
+        _percent(case.share(PriorAvailability.AT_ONCE)) for case in (evaluation.planned, variant)
     )
     pairs = zip(
         bandwidth_uses(evaluation, evaluation.planned),
@@ -123,7 +128,8 @@ def _variant_summary(evaluation: Evaluation, variant: Variant) -> str:
 
 def availability_table(evaluation: Evaluation) -> Table:
     """The table of when priors are available at each site."""
-    planned, reachability = evaluation.planned, evaluation.reachability
+    planned = evaluation.planned
+    reachability = evaluation.reachability
     rows = []
     for number, site in enumerate(evaluation.plan.site):
         worst = _worst_open_hour(evaluation, number, reachability.available_by_hour(number))
@@ -135,7 +141,10 @@ def availability_table(evaluation: Evaluation) -> Table:
 
 def _availability_cells(variant: Variant, site: int | None) -> list[str]:
     lookups = plain(variant.lookups(site) / len(variant.repetitions))
-    return [lookups, *(_with_interval(variant.share(each, site)) for each in PriorAvailability)]
+    return [
+        lookups,
+        *(_with_interval(variant.share(availability, site)) for availability in PriorAvailability),
+    ]
 
 
 def _worst_open_hour(evaluation: Evaluation, site: int, shares: Sequence[Fraction | None]) -> str:
@@ -158,8 +167,8 @@ def variant_table(evaluation: Evaluation) -> Table:
     """Availability and cost of each variant."""
     rows = []
     for variant in evaluation.variants:
-        at_once, later, never = (variant.share(each) for each in PriorAvailability)
-        use = max(bandwidth_uses(evaluation, variant), key=lambda each: each.busiest_share)
+        at_once, later, never = (variant.share(availability) for availability in PriorAvailability)
+        use = max(bandwidth_uses(evaluation, variant), key=lambda use: use.busiest_share)
         busiest = f"{percent(float(use.busiest_share))}, {hour_name(use.busiest_hour)}"
         rows.append(
             [
@@ -193,13 +202,15 @@ def _gain(variant: Variant, planned: Variant) -> str:
 
 def _late_copies(evaluation: Evaluation, variant: Variant) -> str:
     times = [copies_from(variant, site) for site in range(len(evaluation.plan.site))]
-    count = sum(each.count for each in times)
-    return percent(sum(each.late for each in times) / count) if count else NOTHING
+    count = sum(timing.count for timing in times)
+    return percent(sum(timing.late for timing in times) / count) if count else NOTHING
 
 
 def unavailable_table(evaluation: Evaluation) -> Table:
     """The table of studies that no open site has."""
-    plan, reachability, rows = evaluation.plan, evaluation.reachability, []
+    plan = evaluation.plan
+    reachability = evaluation.reachability
+    rows = []
     for number, site in enumerate(plan.site):
         shares = reachability.unavailable_by_hour(number)
         night = [shares[hour] for hour in range(HOURS) if hour % 24 in NIGHT_HOURS]
@@ -243,7 +254,7 @@ def bandwidth_table(evaluation: Evaluation, variant: Variant) -> Table:
             [
                 _direction_name(evaluation, use),
                 plain(use.mbit),
-                *(plain(use.mean_mbit(each), 2) for each in ("total", "fetched", "copied")),
+                *(plain(use.mean_mbit(kind), 2) for kind in ("total", "fetched", "copied")),
                 plain(messages, 2),
                 f"{plain(use.busiest_mbit, 2)} ({share})\n{hour_name(use.busiest_hour)}",
                 plain(float(use.full_hours)),
@@ -312,7 +323,8 @@ def _transfer_cells(times: TransferTimes, repetitions: int) -> list[str]:
 
 def method(evaluation: Evaluation) -> list[str]:
     """A description of the method: which parts ran the real protocol, and which were modelled."""
-    plan, engine = evaluation.plan, evaluation.engine
+    plan = evaluation.plan
+    engine = evaluation.engine
     took = sorted(engine.took_us)
     median = f"; median time {plain(took[len(took) // 2] / 1000)} ms" if took else ""
     simulated = "all repetitions and variants" if evaluation.thorough else "the first repetition"

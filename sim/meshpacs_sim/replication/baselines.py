@@ -50,7 +50,8 @@ class Baseline(CopySimulation):
             studies = studies[self.studies.origins[studies] != clinic]
             count = self.held.count(studies, self._everybody)
             surplus = count > self._wanted[studies]
-            studies, count = studies[surplus], count[surplus]
+            studies = studies[surplus]
+            count = count[surplus]
             first = np.lexsort((studies, -count))[: round(REMOVED * self._offered[clinic])]
             self._removal.begin(clinic, studies[first], hour)
 
@@ -76,7 +77,8 @@ class Baseline(CopySimulation):
             return
         targets = able[self._policy.random.integers(0, len(able), len(studies))]
         free = ~self.held.has(studies, targets)
-        now, targets = studies[free], targets[free]
+        now = studies[free]
+        targets = targets[free]
         self._count_made(now)
         self._add(now, targets)
         lacking = new[self.held.count(new, self._everybody) < self._wanted[new]]
@@ -87,7 +89,8 @@ class Baseline(CopySimulation):
         """Keep fetched studies where the rule says so, as long as there is space."""
         if not self._policy.rule or self._table.strategy == "none":
             return
-        fetched, online = ~self.held.has(served.studies, served.clinics), self.calendar.online[hour]
+        fetched = ~self.held.has(served.studies, served.clinics)
+        online = self.calendar.online[hour]
         fetches = Requests(served.clinics[fetched], served.studies[fetched])
         owners = self.studies.origins[fetches.studies].astype(np.int64)
         found = self.held.count(fetches.studies, pack(online))

@@ -69,24 +69,26 @@ class Calendar:
         self._remove_holidays(table, zones, closing)
         self.announced = self._remove_vacations(table, closing)
         self.outages = self._absences(table.outages, table.outage_hours, size)
-        for each in self.outages:
-            self.online[each.start : each.end, each.clinic] = False
+        for outage in self.outages:
+            self.online[outage.start : outage.end, outage.clinic] = False
         share = table.lost_disks_percent / 100
         self.losses = [
-            each._replace(end=min(each.end, self.start))
-            for each in self._absences(1, 24 * table.replaced_days + 1, size)
-            if self._random.random() < share and each.start > self.joins[each.clinic]
+            loss._replace(end=min(loss.end, self.start))
+            for loss in self._absences(1, 24 * table.replaced_days + 1, size)
+            if self._random.random() < share and loss.start > self.joins[loss.clinic]
         ]
         """The absences caused by lost disks. At the end of each, the clinic is back."""
-        for each in self.losses:
-            self.online[each.start : each.end, each.clinic] = False
+        for loss in self.losses:
+            self.online[loss.start : loss.end, loss.clinic] = False
         shuffled = self._random.permutation(np.flatnonzero(closing)).tolist()
         self.hard_off = set(shuffled[: ceil(len(shuffled) * table.hard_off_percent / 100)])
         """The clinics whose nodes never stop cleanly."""
-        for each in self._absences(table.days_off, 24, size):
-            if closing[each.clinic]:
-                midnight = each.start - (self.first_hour + each.start + zones[each.clinic]) % 24
-                self.online[midnight : midnight + 24, each.clinic] = False
+        for day_off in self._absences(table.days_off, 24, size):
+            if closing[day_off.clinic]:
+                midnight = (
+                    day_off.start - (self.first_hour + day_off.start + zones[day_off.clinic]) % 24
+                )
+                self.online[midnight : midnight + 24, day_off.clinic] = False
         self.online = np.concatenate(
             (self.online, usual_presence(search_churn or churn, size, seed, search_hours))
         )
@@ -117,16 +119,17 @@ class Calendar:
     def _remove_vacations(self, table: CopiesTable, closing: Bools) -> list[Absence]:
         """Set clinics offline during their vacations; returns the announced ones."""
         announced = []
-        for each in self._absences(1, 24 * table.vacation_days, len(closing)):
-            if closing[each.clinic]:
-                self.online[each.start : each.end, each.clinic] = False
+        for vacation in self._absences(1, 24 * table.vacation_days, len(closing)):
+            if closing[vacation.clinic]:
+                self.online[vacation.start : vacation.end, vacation.clinic] = False
                 if self._random.random() < table.announced_percent / 100:
-                    announced.append(each)
+                    announced.append(vacation)
         return announced
 
     def _absences(self, a_year: int, hours: int, size: int) -> list[Absence]:
         """Random absences of each clinic after the weeks of learning, in time order."""
-        first, found = 24 * LEARNING_DAYS, []
+        first = 24 * LEARNING_DAYS
+        found = []
         for clinic in range(size):
             for year_start in range(first, self.start, 24 * YEAR_DAYS):
                 for start in self._random.integers(0, 24 * YEAR_DAYS, a_year).tolist():
@@ -158,6 +161,6 @@ def usual_presence(churn: Churn | None, size: int, seed: int, hours: int) -> Boo
         online[:] = False
         for clinic in range(size):
             for span in schedule(churn, seed, clinic, hours * HOUR).spans:
-                start, end = ((each + HOUR // 2) // HOUR for each in span)
+                start, end = ((time_us + HOUR // 2) // HOUR for time_us in span)
                 online[start:end, clinic] = True
     return online

@@ -132,7 +132,8 @@ class Clinic(UsingHost):
 
     def hourly(self) -> Task:
         """See who is online, renew leases, decide whose copies count as lost, and free space."""
-        mesh, hour = self._mesh, self.now_s // HOUR_S
+        mesh = self._mesh
+        hour = self.now_s // HOUR_S
         mesh.note_hour(self, hour)
         self._space = (-1, Space(0, 0))  # the claim for a refused study may have expired
         contacts = self._contacts()
@@ -155,7 +156,8 @@ class Clinic(UsingHost):
     def work(self) -> Task:
         """Do the work that is due: contacts, reports of uses, offers, copies and the cache."""
         owners = (self.world.by_node[self.world.origins[uid]] for uid in self.disk.unreported)
-        due, self._due = self._due | {each: None for each in owners if each is not self}, {}
+        due = self._due | {owner: None for owner in owners if owner is not self}
+        self._due = {}
         for peer in due:
             yield from self._contact(peer)
         yield from self.report_uses()
@@ -183,7 +185,7 @@ class Clinic(UsingHost):
         sharing = self.disk.con.execute(
             "SELECT holder FROM copies UNION SELECT origin FROM studies"
         )
-        present = self._present(each.node for each in others)
+        present = self._present(host.node for host in others)
         able = {node: its for node, its in present.items() if not self._is_nearly_full(node)}
         partners = self.world.policy.choose_partners(self.node, self._mesh.hours[self.node], able)
         nodes = dict.fromkeys([*(node for (node,) in sharing), *partners])
@@ -191,7 +193,9 @@ class Clinic(UsingHost):
 
     def _present(self, members: Iterable[NodeId]) -> dict[NodeId, int]:
         """The usual hours of those members that are neither gone nor away."""
-        mesh, known, hour = self._mesh, self.disk.attendance, self.now_s // HOUR_S
+        mesh = self._mesh
+        known = self.disk.attendance
+        hour = self.now_s // HOUR_S
         return {
             node: mesh.hours[node]
             for node in members
@@ -210,7 +214,8 @@ class Clinic(UsingHost):
     def _plan_offers(self) -> dict[NodeId, tuple[StudyHolders, ...]]:
         if not self.table.owed(1) and not self.disk.con.execute("SELECT 1 FROM moving").fetchone():
             return {}
-        hours, online = self._mesh.hours, self._online()
+        hours = self._mesh.hours
+        online = self._online()
         able = {node: member.hours for node, member in online.items() if member.free_bytes > 0}
         roomy = {node: its for node, its in able.items() if not self._is_nearly_full(node)}
         partners = self.world.policy.choose_partners(self.node, hours[self.node], roomy or able)

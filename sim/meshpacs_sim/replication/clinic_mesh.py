@@ -62,7 +62,9 @@ class ClinicMesh(CopyMesh):
     ) -> None:
         """Begin without studies. A connection without a limit gets the speed `line_mbit`."""
         super().__init__(0)
-        self._table, self._calendar, self._workload = table, calendar, workload
+        self._table = table
+        self._calendar = calendar
+        self._workload = workload
         self.policy: PolicyRunner = PolicyRunner(table, len(bandwidths), workload.study_count, seed)
         self.least = self.policy.least
         decides_unused = bool((self.policy.first_copies() > self.least).any())
@@ -70,7 +72,8 @@ class ClinicMesh(CopyMesh):
         for clinic, space_gb in zip(self.clinics, table.spaces_gb(len(bandwidths)), strict=True):
             clinic.space_bytes = round(space_gb * 1000 * MEGA)
             clinic.cache_bytes = round(table.cache_gb * 1000 * MEGA)
-            clinic.most, clinic.decides_unused = self.policy.most, decides_unused
+            clinic.most = self.policy.most
+            clinic.decides_unused = decides_unused
             clinic.moves_copies = self.policy.moves
             self.by_node[clinic.node] = clinic
         self._admit(0)
@@ -96,8 +99,8 @@ class ClinicMesh(CopyMesh):
         self._running: dict[int, _Running] = {}
         self._transfers = TransferModel(
             [
-                (each.up_bps / MEGA or table.line_mbit, each.down_bps / MEGA or table.line_mbit)
-                for each in bandwidths
+                (line.up_bps / MEGA or table.line_mbit, line.down_bps / MEGA or table.line_mbit)
+                for line in bandwidths
             ],
             calendar.hours // DAY - LEARNING_DAYS + 1,
             online=lambda _: -1,  # a transfer is cancelled when its clinics are not linked
@@ -112,7 +115,8 @@ class ClinicMesh(CopyMesh):
 
     def run(self, progress: Progress = lambda *_: None) -> None:
         """Simulate the days before the searches."""
-        calendar, days = self._calendar, self._table.days
+        calendar = self._calendar
+        days = self._table.days
         for hour in range(DAY * LEARNING_DAYS):
             for clinic in self.clinics:
                 if calendar.online[hour, clinic.index]:
@@ -125,7 +129,8 @@ class ClinicMesh(CopyMesh):
 
     def follow(self, world: World, on_sent: Callable[[Message], None]) -> None:
         """From now on, take time, online nodes and partitions from a simulation of the protocol."""
-        self._world, self._on_sent = world, on_sent
+        self._world = world
+        self._on_sent = on_sent
         self.away_until_hour.clear()
 
         def tick() -> None:
@@ -187,7 +192,7 @@ class ClinicMesh(CopyMesh):
             self._begin_absences(hour)
             crashed = {index for start, _, index in self._calendar.outages if start == hour}
             crashed |= {index for index in self._calendar.hard_off if not online[index]}
-        started = [each for each in self.clinics if online[each.index] and not each.running]
+        started = [clinic for clinic in self.clinics if online[clinic.index] and not clinic.running]
         for clinic in self.clinics:
             if clinic.running != online[clinic.index]:
                 self._warnings.switched(clinic, crashed=clinic.index in crashed)
@@ -198,7 +203,9 @@ class ClinicMesh(CopyMesh):
 
     def _admit(self, hour: int) -> None:
         """Add the clinics that join in this hour to the members."""
-        self.hosts.extend(each for each in self.clinics if self._calendar.joins[each.index] == hour)
+        self.hosts.extend(
+            clinic for clinic in self.clinics if self._calendar.joins[clinic.index] == hour
+        )
 
     def _begin_absences(self, hour: int) -> None:
         for start, end, index in self._calendar.announced:
@@ -211,7 +218,8 @@ class ClinicMesh(CopyMesh):
     # ------------------------------------------------------------ studies and requests
 
     def _store(self, stored: Stored) -> None:
-        clinic, uid = self.clinics[stored.clinic], str(stored.study)
+        clinic = self.clinics[stored.clinic]
+        uid = str(stored.study)
         self._studies[stored.study] = stored
         self._by_key.setdefault(stored.key, []).append(stored.study)
         self.holders[stored.study] = set()
@@ -235,12 +243,14 @@ class ClinicMesh(CopyMesh):
         The clinic opens the latest study with this key that another clinic owns and that is
         available.
         """
-        clinic, found = self.clinics[index], {index, *found}
+        clinic = self.clinics[index]
+        found = {index, *found}
         if not clinic.running:
             return
         priors = self._priors_elsewhere(index, key)
         opened = next(
-            (each for each in priors if self._open(clinic, each, self.holders[each] & found)), None
+            (prior for prior in priors if self._open(clinic, prior, self.holders[prior] & found)),
+            None,
         )
         self._count(("all",), served=opened is not None)
         if priors:
@@ -248,12 +258,12 @@ class ClinicMesh(CopyMesh):
 
     def holds_prior(self, index: int, key: int) -> bool:
         """Whether a clinic has a copy of another clinic's study with this key."""
-        return any(index in self.holders[each] for each in self._priors_elsewhere(index, key))
+        return any(index in self.holders[prior] for prior in self._priors_elsewhere(index, key))
 
     def _priors_elsewhere(self, index: int, key: int) -> list[int]:
         """The studies with this key that other clinics own, the latest first."""
         studies = reversed(self._by_key.get(key, []))
-        return [each for each in studies if self._studies[each].clinic != index]
+        return [study for study in studies if self._studies[study].clinic != index]
 
     def _count(self, kinds: Sequence[str], *, served: bool) -> None:
         for kind in kinds:
@@ -278,7 +288,9 @@ class ClinicMesh(CopyMesh):
     def _transfer(
         self, clinic: Clinic, study: int, holders: Collection[int], accepted: AcceptedStudy | None
     ) -> bool:
-        sources = [each for each in sorted(holders) if self.linked(clinic, self.clinics[each])]
+        sources = [
+            holder for holder in sorted(holders) if self.linked(clinic, self.clinics[holder])
+        ]
         if not sources:
             return False
         source = min(sources, key=self._transfers.minutes_to_send)
@@ -295,9 +307,10 @@ class ClinicMesh(CopyMesh):
             if not self.linked(self.clinics[transfer.src], self.clinics[transfer.dst]):
                 self._transfers.cancel(transfer)
         self._transfers.advance(self._minute)
-        for transfer, accepted in [each for each in self._running.values() if not each[0].left]:
+        for transfer, accepted in [entry for entry in self._running.values() if not entry[0].left]:
             del self._running[transfer.number]
-            clinic, study = self.clinics[transfer.dst], transfer.study
+            clinic = self.clinics[transfer.dst]
+            study = transfer.study
             (clinic.copying if accepted else clinic.fetching).remove(str(study))
             if not clinic.running:
                 continue
@@ -312,12 +325,13 @@ class ClinicMesh(CopyMesh):
             else:
                 self._totals["bytes_copied"] += transfer.size_bytes
                 self._totals["copies_made"] += 1
-                self._totals["copies_needless"] += self._is_needless(study, accepted.offerer)
+                if self._is_needless(study, accepted.offerer):
+                    self._totals["copies_needless"] += 1
                 self.spawn(clinic, clinic.copied(accepted))
 
     def _keep(self, fetcher: Clinic, study: int) -> None:
         """Keep a fetched study where the policy's rule says so, as long as there is space."""
-        online = np.array([self.linked(fetcher, each) for each in self.clinics])
+        online = np.array([self.linked(fetcher, clinic) for clinic in self.clinics])
         found = max(1, online[list(self.holders[study])].sum())
         row = np.array([[fetcher.index], [study], [self._studies[study].clinic], [found]])
         for index in self.policy.kept(Requests(row[0], row[1]), row[2], row[3], online).clinics:
@@ -331,7 +345,7 @@ class ClinicMesh(CopyMesh):
     def _is_needless(self, study: int, coordinator: NodeId) -> bool:
         """Whether a holder still has the study, although its copy counts as lost."""
         known = self.by_node[coordinator].disk.attendance
-        nodes = (self.clinics[each].node for each in self.holders[study])
+        nodes = (self.clinics[holder].node for holder in self.holders[study])
         return any(node in known and known[node].gone for node in nodes)
 
     # ------------------------------------------------------------ for the clinics
@@ -394,7 +408,8 @@ class ClinicMesh(CopyMesh):
         last = [int(uid) for uid in host.disk.archive if len(self.holders[int(uid)]) == 1]
         for uid in host.disk.archive:
             self._forget(host, uid)
-        host.disk, host.running = Disk(), False
+        host.disk = Disk()
+        host.running = False
         self._warnings.switched(host, crashed=True)
         count_lost_disk(self._totals, len(last), len(self._copied.intersection(last)))
 

@@ -423,7 +423,8 @@ class CopyHost:
                 if uid not in self.disk.used_s:
                     self.disk.removals.add(uid)
         yield
-        archive, removals = self.disk.archive, self.disk.removals
+        archive = self.disk.archive
+        removals = self.disk.removals
         self.disk.archive = {uid: archive[uid] for uid in archive if uid not in removals}
         removals.clear()
 
@@ -435,7 +436,7 @@ class CopyMesh:
         self.seed = seed
         self.draws = Draws(seed, b"copies")
         self.now_s = BEGIN_S
-        self.least = 2 + (self.draws.below("least", 4) == 0)
+        self.least = 3 if self.draws.below("least", 4) == 0 else 2
         self.policy = POLICY
         self.hosts: list[CopyHost] = []
         self.by_node: dict[NodeId, CopyHost] = {}

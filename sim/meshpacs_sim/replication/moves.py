@@ -61,7 +61,7 @@ class MovingCopies(CopySimulation):
             if self._online[hub] and self._online[owner]:
                 self._make_way(hub, owner, hour)
         # The owners work at the same time, so none fills a new hub with its whole archive.
-        owners = [self._extend_hours(each) for each in self._entering if self._online[each]]
+        owners = [self._extend_hours(clinic) for clinic in self._entering if self._online[clinic]]
         for _age_days in heapq.merge(*owners):
             pass
 
@@ -93,8 +93,8 @@ class MovingCopies(CopySimulation):
     def _preferred(self, clinics: list[int], study: int) -> list[int]:
         if not self._limit_days or self._today - self._uses.days[study] <= always_on.RECENT_DAYS:
             return clinics
-        roomy = [each for each in clinics if self._room_to_enter(each, study)]
-        closing = [each for each in clinics if not self._is_hub[each]]
+        roomy = [clinic for clinic in clinics if self._room_to_enter(clinic, study)]
+        closing = [clinic for clinic in clinics if not self._is_hub[clinic]]
         return sorted({*roomy, *closing}) or clinics
 
     def _giving_way(self, study: int, owner: int, short: Collection[NodeId]) -> list[NodeId]:
@@ -118,10 +118,12 @@ class MovingCopies(CopySimulation):
 
         Pauses before each step, and yields the age of the studies that are next.
         """
-        listed, hours = self._entering.pop(owner), self._usual_hours()
-        members, own = self._present(owner), hours[self._nodes[owner]]
+        listed = self._entering.pop(owner)
+        hours = self._usual_hours()
+        members = self._present(owner)
+        own = hours[self._nodes[owner]]
         gains = [(its & ~own).bit_count() for its in hours.values()]
-        members = [each for each in members if gains[each] >= self._policy.gain_hours]
+        members = [member for member in members if gains[member] >= self._policy.gain_hours]
         if not members:
             return
         studies = np.unique(np.concatenate(listed))
@@ -133,10 +135,11 @@ class MovingCopies(CopySimulation):
         studies = studies[np.lexsort((-studies, -self._uses.days[studies]))]
         while len(studies):
             yield self._today - int(self._uses.days[studies[0]])
-            rooms = {each: self._room_to_enter(each, studies[0]) for each in members}
+            rooms = {member: self._room_to_enter(member, studies[0]) for member in members}
             if not any(rooms.values()):
                 return  # older studies have even less room
-            facts, alike = self._facts(int(studies[0])), self._alike(studies)
+            facts = self._facts(int(studies[0]))
+            alike = self._alike(studies)
             able = self._able(studies[0], rooms)
             ready = self._ready(facts.holders, able)
             if ready and (chosen := self._policy.extend_hours(facts, ready, hours)):
@@ -165,7 +168,8 @@ class MovingCopies(CopySimulation):
 
     def _set_age_limits(self, study_count: int) -> None:
         """Let each hub that is filling up set its age limit, and list the copies that make way."""
-        size, is_filling = self._study_bytes, self.used > always_on.YOUNG_UP_TO * self._offered
+        size = self._study_bytes
+        is_filling = self.used > always_on.YOUNG_UP_TO * self._offered
         self._limit_days.clear()
         self._displaced.clear()
         for hub in np.flatnonzero(self._is_hub & is_filling).tolist():
@@ -193,7 +197,8 @@ class MovingCopies(CopySimulation):
 
     def _make_way(self, hub: int, owner: int, hour: int) -> None:
         """End the leases of an owner's displaced copies at a hub, once others hold enough."""
-        studies, least = self._displaced.pop((hub, owner)), self._policy.least
+        studies = self._displaced.pop((hub, owner))
+        least = self._policy.least
         studies = studies[
             self.held.has(studies, hub)
             & ~self._removal.leaving.has(studies, hub)
@@ -210,11 +215,12 @@ class MovingCopies(CopySimulation):
         """Copy displaced studies to the members that take the hub's place."""
         hours = self._usual_hours()
         while len(studies):
-            facts, alike = self._facts(int(studies[0])), self._alike(studies)
+            facts = self._facts(int(studies[0]))
+            alike = self._alike(studies)
             rooms = {
-                each: always_on.room_for_displaced(self._candidate(each)) // self._study_bytes
-                for each in self._present(owner)
-                if self._online[each] and not (self._is_hub[each] and self._moves[studies[0]])
+                member: always_on.room_for_displaced(self._candidate(member)) // self._study_bytes
+                for member in self._present(owner)
+                if self._online[member] and not (self._is_hub[member] and self._moves[studies[0]])
             }
             ready = self._ready(facts.holders, self._able(studies[0], rooms))
             done = studies[alike]
@@ -265,25 +271,27 @@ class MovingCopies(CopySimulation):
     def _present(self, owner: int) -> list[int]:
         """The other members that an owner does not count as gone."""
         is_present = ~self._gone[owner] & (self.calendar.joins < self._hour)
-        return [each for each in np.flatnonzero(is_present).tolist() if each != owner]
+        return [clinic for clinic in np.flatnonzero(is_present).tolist() if clinic != owner]
 
     def _able(self, study: int, rooms: Mapping[int, int]) -> list[Candidate]:
         """The members that have room for a study, and do not hold it."""
         holders = self.held.clinics(study)
-        return [self._candidate(each) for each in rooms if rooms[each] and each not in holders]
+        return [
+            self._candidate(clinic) for clinic in rooms if rooms[clinic] and clinic not in holders
+        ]
 
     def _ready(self, holders: Sequence[NodeId], members: list[Candidate]) -> list[Candidate]:
         """The members to which one of the holders can send a study in this hour."""
         if not self._sources(holders):
             return []
-        numbered = ((self._number[each.node], each) for each in members)
+        numbered = ((self._number[member.node], member) for member in members)
         _, receives = self._lines
-        return [each for clinic, each in numbered if self._online[clinic] and receives[clinic]]
+        return [member for clinic, member in numbered if self._online[clinic] and receives[clinic]]
 
     def _sources(self, holders: Sequence[NodeId]) -> list[int]:
         sends, _ = self._lines
         clinics = (self._number[node] for node in holders)
-        return [each for each in clinics if self._online[each] and sends[each]]
+        return [clinic for clinic in clinics if self._online[clinic] and sends[clinic]]
 
     def _candidate(self, clinic: int) -> Candidate:
         used_bytes = int(self.used[clinic]) * self._study_bytes

@@ -23,7 +23,9 @@ class PolicyRunner(CheckedPolicy):
     def __init__(self, table: CopiesTable, clinics: int, studies: int, seed: int) -> None:
         policy = table.policy
         super().__init__(policy, lambda uid: self._lots[int(uid)])
-        self._studies, self._seed, self._fetches = studies, seed, 0
+        self._studies = studies
+        self._seed = seed
+        self._fetches = 0
         self.random = np.random.Generator(np.random.PCG64(seed + 2))
         self.rule = policy if isinstance(policy, Replication) else None
         self.pushed = 0
@@ -71,7 +73,7 @@ class PolicyRunner(CheckedPolicy):
     def place_copy(self, candidates: Collection[Candidate], *rest: Any) -> Candidate | None:
         if self.planned is None:
             return super().place_copy(candidates, *rest)
-        able = [each for each in candidates if each.free_bytes > rest[-1]]
+        able = [member for member in candidates if member.free_bytes > rest[-1]]
         return able[self.random.integers(len(able))] if able else None
 
     def kept(self, fetches: Requests, owners: Int64s, found: Int64s, online: Bools) -> Requests:
@@ -88,7 +90,7 @@ class PolicyRunner(CheckedPolicy):
             path = np.array([clinic, *islice(between, count), owner], np.int32)
             visited = np.where(online, np.int32(self._fetches), -1)
             holders = self.rule.checked_holders(self._fetches, self._seed, path, visited)
-            pairs += [(each, study) for each in holders]
-            self.pushed += len(holders) - (clinic in holders)
+            pairs += [(holder, study) for holder in holders]
+            self.pushed += len(holders) - 1 if clinic in holders else len(holders)
             self._fetches += 1
         return Requests(*np.unique(np.array(pairs, np.int64).reshape(-1, 2), axis=0).T)

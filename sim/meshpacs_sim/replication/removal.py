@@ -30,7 +30,9 @@ class Removal:
     """The leases between clinics, and the copies that they want to remove."""
 
     def __init__(self, held: Holders, origins: Int16s, size: int, least: int) -> None:
-        self._held, self._origins, self._least = held, origins, least
+        self._held = held
+        self._origins = origins
+        self._least = least
         self._leased = np.zeros((size, size), np.int64)
         """By holder and coordinator: the hour until which all leases last."""
         self._leaving: list[Leaving] = []
@@ -50,34 +52,35 @@ class Removal:
 
     def clinics(self) -> set[int]:
         """The clinics that have copies whose leases are not renewed."""
-        return {each.clinic for each in self._leaving}
+        return {removal.clinic for removal in self._leaving}
 
     def finish(self, hour: int, online: Bools, gone: Bools) -> list[tuple[int, Int64s]]:
         """Remove the copies that may go now, and return them by clinic.
 
         `gone[observer, member]` says whether the observer counts the member as gone.
         """
-        removed, leaving = [], self._leaving
-        for number, each in enumerate(leaving):
-            if hour < each.hour or not online[each.clinic]:
+        removed = []
+        leaving = self._leaving
+        for number, removal in enumerate(leaving):
+            if hour < removal.hour or not online[removal.clinic]:
                 continue
-            coordinators = self._origins[each.studies]
+            coordinators = self._origins[removal.studies]
             for coordinator in np.unique(coordinators[online[coordinators]]).tolist():
-                asked = each.studies[coordinators == coordinator]
-                asked = asked[self._held.has(asked, each.clinic)]
+                asked = removal.studies[coordinators == coordinator]
+                asked = asked[self._held.has(asked, removal.clinic)]
                 leased = self._leased[:, coordinator] >= hour + STILL_KEPT_S // HOUR_S
                 leased[coordinator] = True
-                leased[each.clinic] = False
+                leased[removal.clinic] = False
                 kept = self._held.count(asked, pack(leased & ~gone[coordinator]))
                 kept -= self.leaving.count(asked, pack(leased))
                 free = asked[kept >= self._least]
-                self._held.remove(free, each.clinic)
-                removed.append((each.clinic, free))
+                self._held.remove(free, removal.clinic)
+                removed.append((removal.clinic, free))
             # Offline coordinators are asked later, as are the others for a day after the end of
             # the lease. Copies that are still refused then get new leases.
-            again = ~online[coordinators] | (hour < each.hour + STILL_KEPT_S // HOUR_S)
-            again &= self._held.has(each.studies, each.clinic)
-            self.leaving.remove(each.studies[~again], each.clinic)
-            leaving[number] = each._replace(studies=each.studies[again])
-        self._leaving = [each for each in leaving if len(each.studies)]
+            again = ~online[coordinators] | (hour < removal.hour + STILL_KEPT_S // HOUR_S)
+            again &= self._held.has(removal.studies, removal.clinic)
+            self.leaving.remove(removal.studies[~again], removal.clinic)
+            leaving[number] = removal._replace(studies=removal.studies[again])
+        self._leaving = [removal for removal in leaving if len(removal.studies)]
         return removed

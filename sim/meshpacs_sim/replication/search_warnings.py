@@ -13,7 +13,10 @@ from meshpacs.mesh.replication.presence import Attendance
 from meshpacs.query.query import MemberAnswer, Status
 from meshpacs_sim.replication.copy_hosts import CopyHost
 
-TOTALS = ("searches", *(f"searches_{each}" for each in ("covered", "warned", "warned_falsely")))
+TOTALS = (
+    "searches",
+    *(f"searches_{outcome}" for outcome in ("covered", "warned", "warned_falsely")),
+)
 
 
 class SearchWarnings:
@@ -23,7 +26,7 @@ class SearchWarnings:
         self._hosts = hosts
         self._attendance = attendance
         self._switched_s: dict[CopyHost, int] = {}
-        self._members = dict.fromkeys(each.node for each in hosts)
+        self._members = dict.fromkeys(host.node for host in hosts)
         self._crashed: set[CopyHost] = set()
         self._statements: dict[NodeId, HolderSets] = {}
         """The statements of the absent clinics, each made when it is first needed."""
@@ -39,20 +42,22 @@ class SearchWarnings:
     def count(self, now_s: int, *, is_found: bool) -> None:
         """Count a search. Its warning is false if its study is found all the same."""
         self.totals["searches"] += 1
-        if off := [each for each in self._hosts if not each.running]:
+        if off := [host for host in self._hosts if not host.running]:
             is_covered = self._are_covered(off, now_s)
             self.totals["searches_covered" if is_covered else "searches_warned"] += 1
-            self.totals["searches_warned_falsely"] += is_found and not is_covered
+            if is_found and not is_covered:
+                self.totals["searches_warned_falsely"] += 1
 
     def _are_covered(self, off: Collection[CopyHost], now_s: int) -> bool:
-        if any(each in self._crashed or not each.started_s for each in off):
+        if any(host in self._crashed or not host.started_s for host in off):
             return False
-        stated, by_node = self._statements, {each.node: each for each in self._hosts}
+        stated = self._statements
+        by_node = {host.node: host for host in self._hosts}
         answers = [
-            MemberAnswer(each.node, Status.ANSWERED if each.running else Status.UNREACHABLE)
-            for each in self._hosts
+            MemberAnswer(host.node, Status.ANSWERED if host.running else Status.UNREACHABLE)
+            for host in self._hosts
         ]
-        for host in sorted(off, key=lambda each: self._switched_s[each]):
+        for host in sorted(off, key=lambda host: self._switched_s[host]):
             if host.node not in stated:  # it knows the statements of those that stopped before it
                 known = self._members | stated
                 stated[host.node] = host.shared.state(known, self._switched_s[host], stopped=True)

@@ -42,7 +42,8 @@ def count_lost_disk(totals: dict[str, int], lost: int, copied: int) -> None:
     totals["studies_lost"] += copied
     totals["studies_lost_before_copy"] += lost - copied
     totals["disks_lost"] += 1
-    totals["disks_with_losses"] += copied > 0
+    if copied > 0:
+        totals["disks_with_losses"] += 1
 
 
 class Requests(NamedTuple):
@@ -62,7 +63,8 @@ class Studies:
         Raises:
             LocalFault: there is no study before the searches.
         """
-        self._table, self._seed = table, seed
+        self._table = table
+        self._seed = seed
         self._random = np.random.Generator(np.random.PCG64(seed))
         self._made = _counts(calendar, table.studies_a_day)
         """Shape (hours + 1, clinics): studies that each clinic has received before each hour."""
@@ -101,10 +103,12 @@ class Studies:
 
     def _visits(self, hour: int, priors: Int64s) -> Requests:
         studies = np.arange(*self.starts[hour : hour + 2])
-        clinics, opened = self.origins[studies].astype(np.int64), []
+        clinics = self.origins[studies].astype(np.int64)
+        opened = []
         for _ in range(self._table.priors):
             has_prior = priors[studies] != NO_PRIOR
-            clinics, studies = clinics[has_prior], priors[studies[has_prior]]
+            clinics = clinics[has_prior]
+            studies = priors[studies[has_prior]]
             opened.append((clinics, studies))
         return Requests(*np.concatenate(opened, axis=1))
 
@@ -112,7 +116,8 @@ class Studies:
         counts = self._asked[hour + 1] - self._asked[hour]
         clinics = np.repeat(np.arange(len(counts)), counts)
         makers = clinics.copy()
-        table, count = self._table, len(clinics)
+        table = self._table
+        count = len(clinics)
         elsewhere = self._random.random(count) * 100 < table.elsewhere_percent
         others = self._random.integers(1, len(counts), count)
         makers[elsewhere] = (clinics + others)[elsewhere] % len(counts)
@@ -152,7 +157,8 @@ class Studies:
         made = int(self.starts[hour - DAY] or self.starts[hour])
         studies = _latest(random, np.full(count, -(-made // every))) * every
         rare = studies[::2]
-        low, high = np.maximum(0, rare - every // 2), np.minimum(made, rare + every // 2 + 1)
+        low = np.maximum(0, rare - every // 2)
+        high = np.minimum(made, rare + every // 2 + 1)
         drawn = random.integers(low, np.maximum(low + 1, high - 1))
         studies[::2] = np.minimum(drawn + (drawn >= rare), made - 1)
         return studies
@@ -163,7 +169,8 @@ def request_rates(table: CopiesTable, count: int, seed: int) -> npt.NDArray[np.f
 
     If the result is shorter than `count`, its pattern repeats.
     """
-    share, every = table.popular_percent / 100, table.popular_one_in
+    share = table.popular_percent / 100
+    every = table.popular_one_in
     if not table.zipf:
         return np.array([share] + [(1 - share) / (every - 1)] * (every - 1))
     lots = np.random.Generator(np.random.PCG64((seed, 1))).random(count)

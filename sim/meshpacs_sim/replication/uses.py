@@ -56,7 +56,7 @@ class Uses:
     def demand(self, study: int, day: int) -> float:
         """The demand for a study on a day."""
         days = [int(self._by_owner[study]), *self._by_others.get(study, {}).values()]
-        return demand(day - each for each in days if day - each <= KEPT_DAYS)
+        return demand(day - use_day for use_day in days if day - use_day <= KEPT_DAYS)
 
     def forget_old(self, day: int) -> None:
         """Free the memory of studies that nobody has used for long."""
@@ -111,7 +111,7 @@ class Caches:
             if not policy.overrides("drop_order"):
                 return used_s
             copies = (CachedCopy(when, str(study), size) for study, when in used_s.items())
-            return (int(each.study_uid) for each in policy.drop_order(copies))
+            return (int(copy.study_uid) for copy in policy.drop_order(copies))
 
         pairs = [
             (clinic, study)

@@ -122,7 +122,8 @@ class UsingHost(CopyHost):
 
     def use(self, uid: str, instances: int = 0) -> None:
         """A user opens a study, after fetching `instances` of it. `report_uses` reports that."""
-        disk, today = self.disk, self.now_s // DAY_S
+        disk = self.disk
+        today = self.now_s // DAY_S
         is_new = instances > disk.archive.get(uid, 0)
         if is_new:
             disk.archive[uid] = instances
@@ -142,7 +143,8 @@ class UsingHost(CopyHost):
 
     def report_uses(self) -> Task:
         """Tell the coordinators which studies were used here."""
-        disk, due = self.disk, dict[NodeId, dict[str, int]]()
+        disk = self.disk
+        due = dict[NodeId, dict[str, int]]()
         for uid, day in disk.unreported.items():
             for member in self._coordinators(uid):
                 due.setdefault(member, {})[uid] = day
@@ -202,7 +204,8 @@ class UsingHost(CopyHost):
                 yield from self._drop(copy)
 
     def _drop(self, copy: CachedCopy) -> Task:
-        disk, uid = self.disk, copy.study_uid
+        disk = self.disk
+        uid = copy.study_uid
         for member in self._coordinators(uid):
             peer = self.world.by_node[member]
             held = peer.serve(uid) or disk.archive.get(uid, 0)

@@ -28,7 +28,8 @@ def latest_priors(
     `origins` has the owner of each study, `starts` the number of studies before each hour, and
     `joins` the hour in which each clinic joins.
     """
-    random, size = Random(seed), len(joins)  # noqa: S311
+    random = Random(seed)  # noqa: S311
+    size = len(joins)
     priors = np.full(len(origins), NO_PRIOR)
     # For each clinic, a heap of patients: when they are due, their latest study, their clinics.
     expected: list[list[tuple[float, int, list[int]]]] = [[] for _ in range(size)]
@@ -42,7 +43,8 @@ def latest_priors(
             if random.random() * 100 >= table.return_percent:
                 continue
             due = hour + 24 * table.return_days * random.lognormvariate(0, SPREAD)
-            home, other = clinics[0], random.choice(clinics[1:])
+            home = clinics[0]
+            other = random.choice(clinics[1:])
             is_elsewhere = random.random() * 100 < table.elsewhere_percent and joins[other] <= due
             heappush(expected[other if is_elsewhere else home], (due, study, clinics))
     return priors

@@ -46,7 +46,8 @@ class StudyWorkload:
 
     def __init__(self, table: CopiesTable, calendar: Calendar, seed: int, contents: int) -> None:
         """`contents` is the number of studies that are searched for."""
-        self._calendar, self._contents = calendar, contents
+        self._calendar = calendar
+        self._contents = contents
         self._studies = Studies(table, calendar, seed + 1)
         self.study_count = len(self._studies)
         self._size_bytes = round(table.study_mb * 1_000_000)
@@ -57,8 +58,10 @@ class StudyWorkload:
         studies = self._studies
         for hour in range(DAY * LEARNING_DAYS, self._calendar.hours):
             events: list[Event] = [
-                Stored(self._within(hour), int(studies.origins[each]), each, self._size_bytes, each)
-                for each in range(*studies.starts[hour : hour + 2])
+                Stored(
+                    self._within(hour), int(studies.origins[study]), study, self._size_bytes, study
+                )
+                for study in range(*studies.starts[hour : hour + 2])
             ]
             requests = studies.requests(hour)
             kinds = studies.kinds(requests, hour)

@@ -51,23 +51,23 @@ class CopySimulation:
         self, table: CopiesTable, calendar: Calendar, seed: int, contents: int = 0
     ) -> None:
         """Begin without studies. `contents` is the number of studies that are searched for."""
-        size, self._contents = calendar.online.shape[1], contents
-        self._table, self._size = table, size
+        self._size = size = calendar.online.shape[1]
+        self._contents = contents
+        self._table = table
         self._hour = 0
         """The next hour to be simulated."""
         self._searched: Copies | None = None
         self.calendar = calendar
         self.studies = Studies(table, self.calendar, seed + 1)
-        count = len(self.studies)
-        self.held = Holders(count, size)
-        self._policy = PolicyRunner(table, size, count, seed)
+        self.held = Holders(len(self.studies), size)
+        self._policy = PolicyRunner(table, size, len(self.studies), seed)
         self._study_bytes = max(1, round(table.study_mb * 1_000_000))
         self._wanted = self._policy.first_copies()
         self._needs_several = bool((self._wanted > 2).any())
         """Whether new studies need more than one copy."""
         self._uses = Uses(self.studies, calendar.first_hour)
-        self._caches = Caches(count, size, int(table.cache_gb * 1000 / table.study_mb))
-        self._copied = np.zeros(count, np.bool_)
+        self._caches = Caches(len(self.studies), size, int(table.cache_gb * 1000 / table.study_mb))
+        self._copied = np.zeros(len(self.studies), np.bool_)
         """Studies that have had a copy at another clinic."""
         self._nodes = [NodeId(sha256(b"%d" % clinic).digest()) for clinic in range(size)]
         self._number = {node: clinic for clinic, node in enumerate(self._nodes)}
@@ -129,7 +129,8 @@ class CopySimulation:
 
     def _run_hour(self) -> None:
         hour = self._hour
-        self._hour, self._searched = hour + 1, None
+        self._hour = hour + 1
+        self._searched = None
         self._lose_disks(hour)
         self._observe(hour)
         if hour >= DAY * LEARNING_DAYS:
@@ -183,7 +184,8 @@ class CopySimulation:
 
     def _observe(self, hour: int) -> None:
         """Update which clinics are online, and which members each clinic counts as gone."""
-        now, day = self.calendar.first_hour + hour, hour // DAY
+        now = self.calendar.first_hour + hour
+        day = hour // DAY
         self._online = self.calendar.online[hour].tolist()
         online = np.flatnonzero(self._online)
         nodes = set()
@@ -265,7 +267,8 @@ class CopySimulation:
             if self._queues[clinic]:
                 studies = self._owed(clinic)
                 # Studies far back in the queue need not be looked at in this hour.
-                head, rest = studies[: 2 * self._hourly], studies[2 * self._hourly :]
+                head = studies[: 2 * self._hourly]
+                rest = studies[2 * self._hourly :]
                 left += self._place(clinic, head, hour)
                 if len(rest):
                     left.append(rest)
@@ -283,7 +286,8 @@ class CopySimulation:
                 good += np.isin(studies, missing)
         # Lost studies would stay at the head of the queue for ever.
         lacking = (good < self._wanted[studies]) & (self.held.count(studies, self._everybody) > 0)
-        studies, good = studies[lacking], good[lacking]
+        studies = studies[lacking]
+        good = good[lacking]
         return studies[np.lexsort((-studies, good))]
 
     def _place(self, clinic: int, studies: Int64s, hour: int) -> list[Int64s]:
@@ -295,11 +299,12 @@ class CopySimulation:
         groups = [np.arange(len(studies))]
         if (sets != sets[:, :1]).any():
             _, group = np.unique(sets, axis=1, return_inverse=True)
-            groups = [np.flatnonzero(group == each) for each in range(group.max() + 1)]
+            groups = [np.flatnonzero(group == number) for number in range(group.max() + 1)]
         for group in groups:
-            holders, mine = unpack(sets[:, group[0]]), studies[group]
+            holders = unpack(sets[:, group[0]])
+            mine = studies[group]
             mine = self._decided(clinic, mine, holders)
-            alike = np.array([not self._uses.clinics(each) for each in mine.tolist()], np.bool_)
+            alike = np.array([not self._uses.clinics(study) for study in mine.tolist()], np.bool_)
             parts = [mine[alike], *mine[~alike, None]]  # the users of a study come first
             copied = [self._copy(clinic, part, holders, hour) for part in parts]
             uncopied = np.concatenate(copied)
@@ -324,7 +329,8 @@ class CopySimulation:
 
     def _copy(self, clinic: int, studies: Int64s, holders: Sequence[int], hour: int) -> Int64s:
         """Copy studies with the same holders to one more clinic; return those not copied."""
-        online, (sends, receives) = self._online, self._lines
+        online = self._online
+        sends, receives = self._lines
         sources = [holder for holder in holders if online[holder]]
         hours = [self._members[self._nodes[holder]].hours for holder in holders]
         possible = [
@@ -332,12 +338,13 @@ class CopySimulation:
             for partner in self._partners_of(clinic, hour)
             if online[partner] and partner not in holders and receives[partner]
         ]
-        if clinic not in holders and receives[clinic]:  # it has lost its own
+        # A clinic that has lost the study can get it back.
+        if clinic not in holders and receives[clinic]:
             possible.append(clinic)
         users = self._uses.clinics(int(studies[0])) if len(studies) == 1 else ()
-        users = [each for each in users if online[each] and each not in holders]
-        cached = [self._nodes[each] for each in users if self._caches.has(studies[0], each)]
-        possible += [each for each in users if each not in possible]
+        users = [user for user in users if online[user] and user not in holders]
+        cached = [self._nodes[user] for user in users if self._caches.has(studies[0], user)]
+        possible += [user for user in users if user not in possible]
         is_extra = len(holders) >= self._table.least
         while len(studies) and sources and possible:
             source = max(sources, key=sends.__getitem__)
@@ -347,10 +354,10 @@ class CopySimulation:
                 count = min(count, receives[clinic])
             else:
                 if is_extra:
-                    possible = [each for each in possible if self._room_for_extra(each)]
+                    possible = [clinic for clinic in possible if self._room_for_extra(clinic)]
                 preferred = self._preferred(possible, studies[0])
-                able = [self._candidates[each] for each in preferred]
-                using = [self._candidates[each] for each in users if each in preferred]
+                able = [self._candidates[clinic] for clinic in preferred]
+                using = [self._candidates[user] for user in users if user in preferred]
                 chosen = self._policy.place_copy(able, using, cached, hours, self._study_bytes)
                 if chosen is None:
                     break
@@ -366,10 +373,12 @@ class CopySimulation:
                 return studies[1:]
             if not sends[source]:
                 break
-            now, studies = studies[:count], studies[count:]
+            now = studies[:count]
+            studies = studies[count:]
             self._count_made(now, maybe_needless=len(holders) > 1 or self._knows_gone[clinic])
             self._add(now, target)
-            self.used[target] -= count if target == clinic else 0  # its own take no offered space
+            # A clinic's own studies take none of the space that it offers.
+            self.used[target] -= count if target == clinic else 0
             if self.used[target] >= NEARLY_FULL * self._offered[target]:
                 self._replace_partner(target)
             sends[source] -= count
@@ -383,7 +392,8 @@ class CopySimulation:
     def _room_for_extra(self, clinic: int) -> int:
         """How many extra copies a clinic can still be given."""
         size = self._study_bytes
-        offered, used = int(self._offered[clinic]), int(self.used[clinic])
+        offered = int(self._offered[clinic])
+        used = int(self.used[clinic])
         return room_for_extra(offered * size, used * size) // size
 
     def _count_made(self, studies: Int64s, *, maybe_needless: bool = True) -> None:
@@ -410,25 +420,28 @@ class CopySimulation:
 
     def _note_removed(self, clinic: int, studies: Int64s) -> None:
         """Look for other holders of removed copies. A clinic that has used one keeps it cached."""
-        used = studies[[clinic in self._uses.clinics(each) for each in studies.tolist()]]
+        used = studies[[clinic in self._uses.clinics(study) for study in studies.tolist()]]
         self._caches.add(used, np.full(len(used), clinic), self._now_s)
         self._examine(studies)
 
     def _free_space(self, hour: int) -> None:
         """Let extra copies give way as `DemandTable` does: unwanted ones first, then the oldest."""
-        size, least = self._study_bytes, self._table.least
+        size = self._study_bytes
+        least = self._table.least
         missing = [shortage(offered, used) for offered, used in self._spaces()]
         short = {self._nodes[clinic]: clinic for clinic in np.flatnonzero(missing).tolist()}
         for node, clinic in short.items():
             studies = self.held.of(clinic, self.studies.starts[hour])
             studies = studies[self.studies.origins[studies] != clinic]
             count = self.held.count(studies, self._everybody)
-            studies, count = studies[count > least], count[count > least]
+            studies = studies[count > least]
+            count = count[count > least]
             studies = studies[np.lexsort((studies, self._wanted[studies] - count))]
             # By owner: each coordinator covers the shortage, as it knows only its own studies.
-            freed, ending = Counter[int](), []
+            freed = Counter[int]()
+            ending = []
             leaving = set(studies[self._removal.leaving.has(studies, clinic)].tolist())
-            for study in sorted(studies.tolist(), key=lambda each: each not in leaving):
+            for study in sorted(studies.tolist(), key=lambda study: study not in leaving):
                 owner = int(self.studies.origins[study])
                 if freed[owner] >= missing[clinic]:
                     continue
@@ -443,28 +456,27 @@ class CopySimulation:
         """The holders of a study that are `short` of space and whose leases can end."""
         nodes = self._staying_holders(study)
         hours = {node: self._members[node].hours for node in nodes}
-        users = [self._nodes[each] for each in self._uses.clinics(study)]
+        users = [self._nodes[user] for user in self._uses.clinics(study)]
         own_hours = hours.pop(self._nodes[owner], 0)
         return choose_giving_way(hours, short, own_hours, users, len(nodes) - self._table.least)
 
     def _staying_holders(self, study: int) -> tuple[NodeId, ...]:
         """The holders of a study that its owner counts, and whose leases are renewed."""
-        gone, leaving = (
-            self._gone[self.studies.origins[study]],
-            self._removal.leaving.clinics(study),
-        )
-        counted = (each for each in self.held.clinics(study) if not gone[each])
-        return tuple(self._nodes[each] for each in counted if each not in leaving)
+        gone = self._gone[self.studies.origins[study]]
+        leaving = self._removal.leaving.clinics(study)
+        counted = (holder for holder in self.held.clinics(study) if not gone[holder])
+        return tuple(self._nodes[holder] for holder in counted if holder not in leaving)
 
     def _replace_partner(self, partner: int) -> None:
         """Let the clinics that have this partner choose their partners anew."""
-        for clinic in [each for each, chosen in self._partners.items() if partner in chosen]:
+        for clinic in [owner for owner, chosen in self._partners.items() if partner in chosen]:
             del self._partners[clinic]
 
     def _partners_of(self, clinic: int, hour: int) -> list[int]:
         partners = self._partners.get(clinic)
         if partners is None:
-            now, own = self.calendar.first_hour + hour, self._nodes[clinic]
+            now = self.calendar.first_hour + hour
+            own = self._nodes[clinic]
             able = (self.used < NEARLY_FULL * self._offered) & ~self._gone[clinic]
             present = {}
             for other in np.flatnonzero(able).tolist():
@@ -494,7 +506,8 @@ class CopySimulation:
         self._caches.add(studies[fetched], clinics[fetched], self._now_s)
         day = self._today
         deciding = self._uses.note(served, day)
-        if self._policy.overrides("wanted_copies"):  # then one user may matter
+        # A custom policy may want another copy after a single use.
+        if self._policy.overrides("wanted_copies"):
             deciding = studies.tolist()
         if hour % DAY == 0:
             self._uses.forget_old(day)
@@ -524,7 +537,8 @@ class CopySimulation:
 
     def _decide(self, study: int) -> bool:
         """Set how many clinics should hold a study, and return whether that number has grown."""
-        before, policy = int(self._wanted[study]), self._policy
+        before = int(self._wanted[study])
+        policy = self._policy
         facts = self._facts(study, with_holders=policy.overrides("wanted_copies"))
         wanted = self._wanted[study] = policy.wanted_copies(facts)
         if wanted < before:
@@ -533,10 +547,13 @@ class CopySimulation:
 
     def _end_leases(self, study: int, wanted: int) -> None:
         """End the surplus leases of a study. Clinics that have used it keep a cached copy."""
-        studies, owner = np.array([study]), int(self.studies.origins[study])
+        studies = np.array([study])
+        owner = int(self.studies.origins[study])
         holders = unpack(self.held.among(studies, self._counted[owner])[:, 0])
-        hours = {self._nodes[each]: self._members[self._nodes[each]].hours for each in holders}
-        users = [self._nodes[each] for each in self._uses.clinics(study)]
+        hours = {
+            self._nodes[holder]: self._members[self._nodes[holder]].hours for holder in holders
+        }
+        users = [self._nodes[user] for user in self._uses.clinics(study)]
         staying = hours.pop(self._nodes[owner], 0)
         for node in self._policy.choose_surplus(hours, staying, users, len(holders) - wanted):
             self.held.remove(studies, self._number[node])

@@ -59,7 +59,7 @@ def _difference(one: Group, other: Group, column: str) -> Estimate | None:
     ]
     pairs = [pair for pair in pairs if len(pair[0])]
     if len(pairs) >= REPLICATIONS:
-        means = [[float(each.mean()) for each in side] for side in zip(*pairs, strict=True)]
+        means = [[float(values.mean()) for values in side] for side in zip(*pairs, strict=True)]
         return difference_of(means[0], means[1], confidence).difference
     if not pairs:
         return None
@@ -116,12 +116,14 @@ def _of_all_runs(folder: ResultFolder) -> Iterator[str]:
     yield from unused_keys(group.scenario for group in folder.groups)
     if folder.missing:
         yield f"{folder.missing} runs of the sweep are missing."
-    if cut := sum(bool(each.get("interrupted")) for each in manifests):
+    if cut := sum(bool(manifest.get("interrupted")) for manifest in manifests):
         yield f"{cut} of {len(manifests)} runs were interrupted and have fewer queries."
-    yield from dict.fromkeys(text for each in manifests for text in each.get("warnings", ()))
-    if len({repr(each.get("code")) for each in manifests}) > 1:
+    yield from dict.fromkeys(
+        text for manifest in manifests for text in manifest.get("warnings", ())
+    )
+    if len({repr(manifest.get("code")) for manifest in manifests}) > 1:
         yield "The runs were made by different versions of the program."
-    if any("+" in str(each.get("code", {}).get("git", "")) for each in manifests):
+    if any("+" in str(manifest.get("code", {}).get("git", "")) for manifest in manifests):
         yield "The program had uncommitted changes."
 
 

@@ -37,16 +37,17 @@ ROWS = 3
 def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
     """Hit rates against messages, and over a swept number, with a curve for each policy."""
     if not all(
-        each.estimate("found_requested") and each.estimate("messages") for each in summaries
+        summary.estimate("found_requested") and summary.estimate("messages")
+        for summary in summaries
     ):
         return
-    if len({each.group.search for each in summaries}) > 1:
+    if len({summary.group.search for summary in summaries}) > 1:
         lines = lines_of(summaries, lambda it: f"{it.search.partition(',')[0]}, {it.conditions}")
         panels = [(panel_of(title, lines, "messages", y), axis) for y, title, axis in PANELS[:2]]
         if len(lines) <= SERIES:
             title = "Hit rates of rare and popular studies against messages"
             yield curve_grid("hit-rates", title, panels, PANELS[2][2], columns=1)
-    swept = [each for each in summaries if each.group.values.get(key) is not None]
+    swept = [summary for summary in summaries if summary.group.values.get(key) is not None]
     if 0 < len(lines := lines_of(swept, lambda group: group.name_without(key))) <= SERIES:
         panels = [(panel_of(title, lines, key, y), axis) for y, title, axis in PANELS]
         word = key.rsplit(".", 1)[-1]
@@ -61,9 +62,9 @@ def lines_of(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> P
     A curve is named after its policy, unless another curve has the same policy.
     """
     lines: Policies = {}
-    for each in summaries:
-        lines.setdefault(line_of(each.group), []).append(each)
-    if not all(each.estimate("holders") for each in summaries):
+    for summary in summaries:
+        lines.setdefault(line_of(summary.group), []).append(summary)
+    if not all(summary.estimate("holders") for summary in summaries):
         return lines
     names = [_label(line) for line in lines.values()]
     short = [name.partition(" (")[0] for name in names]
@@ -75,7 +76,8 @@ def lines_of(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> P
 
 
 def _label(line: Sequence[Summary]) -> str:
-    group, holders = line[0].group, sum(_at(each, "holders") for each in line) / len(line)
+    group = line[0].group
+    holders = sum(_at(summary, "holders") for summary in line) / len(line)
     name = name_of(group.scenario.copies)
     if len(line) == 1:
         is_default = group.search == "everyone" and group.scenario.fidelity == "engine"
@@ -96,12 +98,12 @@ def panel_of(title: str, lines: Policies, x: str, y: str, minus: Group | None = 
     series = []
     for name, line in lines.items():
         points = [
-            (each, found)
-            for each in sorted(line, key=lambda each: _at(each, x))
-            if (found := difference([([each], minus)], y) if minus else each.estimate(y))
+            (summary, found)
+            for summary in sorted(line, key=lambda summary: _at(summary, x))
+            if (found := difference([([summary], minus)], y) if minus else summary.estimate(y))
         ]
-        places = [_at(each, x) for each, _ in points]
-        labels = [_search_label(each.group) for each, _ in points] if x == "messages" else []
+        places = [_at(summary, x) for summary, _ in points]
+        labels = [_search_label(summary.group) for summary, _ in points] if x == "messages" else []
         values = [found for _, found in points]
         series.append(Curve(name, places, values, labels=labels, bold=name.startswith(REAL_NODES)))
     return Panel(title, series)
@@ -142,33 +144,37 @@ def mechanisms(summaries: Sequence[Summary]) -> Iterator[Plot]:
 
 
 def _marks(summaries: Sequence[Summary], key: str, kind: str = "") -> Marks:
-    return Marks(kind, [found for each in summaries if (found := each.estimate(key))])
+    return Marks(kind, [found for summary in summaries if (found := summary.estimate(key))])
 
 
 def _is_complete(columns: Sequence[Column], rows: int) -> bool:
-    return all(len(each.values) == rows for column in columns for each in column.marks)
+    return all(len(marks.values) == rows for column in columns for marks in column.marks)
 
 
 def served_by_bytes(summaries: Sequence[Summary]) -> Iterator[Plot]:
     """Requests served against bytes stored: a curve for each policy, a row for each condition."""
-    if len({each.group.search for each in summaries}) > 1:
+    if len({summary.group.search for summary in summaries}) > 1:
         return
-    axis, x = Axis("requests with a copy online", share=True, zoomed=True), "stored_gb"
+    axis = Axis("requests with a copy online", share=True, zoomed=True)
+    x = "stored_gb"
     panels = []
-    for words, (base, lines) in by_conditions([e for e in summaries if e.estimate(x)]).items():
+    for words, (base, lines) in by_conditions(
+        [summary for summary in summaries if summary.estimate(x)]
+    ).items():
         panels += [
             (panel_of(f"{words}\nRare studies served", lines, x, "served_rare"), axis),
             (panel_of("Popular studies served", lines, x, "served_popular"), axis),
             (panel_of("All: paired difference", lines, x, "served_elsewhere", base), axis),
         ]
     for number, first in enumerate(range(0, len(panels), 3 * ROWS), 1):
-        title, some = "Requests served against bytes stored", panels[first : first + 3 * ROWS]
+        title = "Requests served against bytes stored"
+        some = panels[first : first + 3 * ROWS]
         yield curve_grid(f"served-{number}", title, some, Axis("GB stored at a clinic"), 3)
 
 
 def copies_kept(summaries: Sequence[Summary]) -> Iterator[Plot]:
     """A dot plot of the results of the simulated days of `[copies]`."""
-    kept = [each for each in summaries if each.group.scenario.copies.days]
+    kept = [summary for summary in summaries if summary.group.scenario.copies.days]
     if not kept or len(kept) > SERIES:
         return
 
@@ -187,6 +193,10 @@ def copies_kept(summaries: Sequence[Summary]) -> Iterator[Plot]:
         Column("messages\nof a search", messages),
     ]
     if _is_complete(columns, len(kept)):
-        strategies = [each.group.scenario.copies.policy_name for each in kept]
-        names = strategies if len(set(strategies)) == len(kept) else [e.group.name for e in kept]
+        strategies = [summary.group.scenario.copies.policy_name for summary in kept]
+        names = (
+            strategies
+            if len(set(strategies)) == len(kept)
+            else [summary.group.name for summary in kept]
+        )
         yield dot_plot("copies-kept", "Copies kept by clinics", names, columns)

@@ -24,9 +24,12 @@ def fault_plots(groups: Sequence[Group], unit_us: float, unit: str) -> Iterator[
         rates: dict[str, dict[float, list[float]]] = defaultdict(lambda: defaultdict(list))
         interval_us = round(group.scenario.measure.sample_s * SECOND)
         for run in group.runs:
-            intervals, hits = run.column("asked_us") // interval_us, run.column("retrievable")
-            for each in np.unique(intervals).tolist():
-                shares[(each + 0.5) * interval_us / unit_us].append(hits[intervals == each].mean())
+            intervals = run.column("asked_us") // interval_us
+            hits = run.column("retrievable")
+            for interval in np.unique(intervals).tolist():
+                shares[(interval + 0.5) * interval_us / unit_us].append(
+                    hits[intervals == interval].mean()
+                )
             for row in run.results.traffic.to_pylist():
                 if row["until_us"] - row["from_us"] == interval_us:
                     rate = row["messages"] * SECOND / interval_us / run.size
@@ -34,10 +37,12 @@ def fault_plots(groups: Sequence[Group], unit_us: float, unit: str) -> Iterator[
         found += [time_curve(group, shares)] if shares else []
         for purpose, by_time in rates.items():
             traffic[purpose].append(time_curve(group, by_time))
-    x_axis, shade = Axis(f"simulated time ({unit})"), None
-    if len({(each.kind, each.at_s, each.for_s) for each in faults}) == 1 and found:
+    x_axis = Axis(f"simulated time ({unit})")
+    shade = None
+    if len({(fault.kind, fault.at_s, fault.for_s) for fault in faults}) == 1 and found:
         fault = faults.pop()
-        start, end = fault.at_s * SECOND / unit_us, max(each.x[-1] for each in found)
+        start = fault.at_s * SECOND / unit_us
+        end = max(curve.x[-1] for curve in found)
         end = min(end, start + fault.for_s * SECOND / unit_us) if fault.for_s else end
         shade = Shade(start, end, fault.kind) if start < end else None
     if found:
@@ -51,7 +56,8 @@ def fault_plots(groups: Sequence[Group], unit_us: float, unit: str) -> Iterator[
 
 def time_curve(group: Group, by_time: Mapping[float, list[float]], least: int = 5) -> Curve:
     """The mean of the runs at each time; with fewer than `least` runs, without an interval."""
-    times, means = sorted(by_time), []
+    times = sorted(by_time)
+    means = []
     for values in map(by_time.__getitem__, times):
         mean = sum(values) / len(values)
         if len(values) < least:

@@ -22,7 +22,8 @@ MODELS = {
     "engine": "engine (the protocol code of real nodes)",
 }
 
-SERVED, QUERIES = "requests served", "of these, queries"
+SERVED = "requests served"
+QUERIES = "of these, queries"
 
 COSTS = {
     "messages": "messages/query",
@@ -63,7 +64,7 @@ def overview(sweep: Sweep) -> str:
 
 def overview_lines(summaries: Sequence[Summary]) -> list[str]:
     """A row for each point, with its swept values and main measures; then a legend."""
-    rows = [_measure_cells(each) for each in summaries]
+    rows = [_measure_cells(summary) for summary in summaries]
     if not any(rows):
         return []
     labels = _labels(summaries)
@@ -72,13 +73,18 @@ def overview_lines(summaries: Sequence[Summary]) -> list[str]:
         [(label | row).get(head, "-") for head in heads]
         for label, row in zip(labels, rows, strict=True)
     ]
-    return [*aligned([list(heads), *cells]), *_legend([each.group for each in summaries], heads)]
+    return [
+        *aligned([list(heads), *cells]),
+        *_legend([summary.group for summary in summaries], heads),
+    ]
 
 
 def _legend(groups: Sequence[Group], heads: Collection[str]) -> Iterator[str]:
     """Name the model, explain the columns, and warn of figures that would mislead."""
-    scenarios = [each.scenario for each in groups]
-    if models := sorted({MODELS[each.fidelity] for each in scenarios if not each.viewers.count}):
+    scenarios = [group.scenario for group in groups]
+    if models := sorted(
+        {MODELS[scenario.fidelity] for scenario in scenarios if not scenario.viewers.count}
+    ):
         yield f"Model: {' or '.join(models)}."
     if SERVED in heads:
         yield "Served: a copy was online, at any distance, when another clinic requested the study."
@@ -86,12 +92,13 @@ def _legend(groups: Sequence[Group], heads: Collection[str]) -> Iterator[str]:
         yield "Found: from separate searches, without the holidays and outages that requests meet."
     if QUERIES in heads:
         yield "Messages include acknowledgements and answers; papers often count only the queries."
-        if any(each.measure.warm_up_queries for each in scenarios):
+        if any(scenario.measure.warm_up_queries for scenario in scenarios):
             yield f'Only the column "{QUERIES}" includes the warm-up.'
-    levels = sorted({each.measure.confidence for each in scenarios})
-    seeds = sorted({len(each.runs) for each in groups})
+    levels = sorted({scenario.measure.confidence for scenario in scenarios})
+    seeds = sorted({len(group.runs) for group in groups})
+    percents = " or ".join(f"{100 * level:g}%" for level in levels)
     yield (
-        f"In brackets: {' or '.join(f'{100 * each:g}%' for each in levels)} confidence intervals; "
+        f"In brackets: {percents} confidence intervals; "
         f"seeds for each point: {' or '.join(map(str, seeds))}."
     )
     if seeds[0] < REPLICATIONS:
@@ -99,7 +106,7 @@ def _legend(groups: Sequence[Group], heads: Collection[str]) -> Iterator[str]:
             f"warning: With fewer than {REPLICATIONS} seeds, intervals can be too narrow: they "
             f"hold only for the simulated meshes. Use --set sweep.seeds={REPLICATIONS}."
         )
-    for warning in dict.fromkeys(each.model_warning for each in groups if each.model_warning):
+    for warning in dict.fromkeys(group.model_warning for group in groups if group.model_warning):
         yield f"warning: {warning}"
 
 
@@ -111,12 +118,14 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
 
 def _labels(summaries: Sequence[Summary]) -> list[dict[str, str]]:
     """The cells that tell the points apart."""
-    groups = [each.group for each in summaries]
-    given = [{key: it for key, it in each.values.items() if it is not None} for each in groups]
-    rows = label_columns([(it, each.scenario.tree) for it, each in zip(given, groups, strict=True)])
+    groups = [summary.group for summary in summaries]
+    given = [{key: it for key, it in group.values.items() if it is not None} for group in groups]
+    rows = label_columns(
+        [(it, group.scenario.tree) for it, group in zip(given, groups, strict=True)]
+    )
     keys = [key for key in rows[0] if any(row[key] != rows[0][key] for row in rows)]
     if len(keys) > MAX_KEY_COLUMNS:
-        return [{"point": each.name} for each in groups]
+        return [{"point": group.name} for group in groups]
     return [{key: "-" if row[key] is None else brief(row[key]) for key in keys} for row in rows]
 
 
@@ -132,7 +141,8 @@ def _measure_cells(summary: Summary) -> dict[str, str]:
 
 def _served(summary: Summary) -> Estimate | None:
     """The requests served. Without a miss the interval is Wilson's, as Student's has no width."""
-    served, group = summary.estimate("served_elsewhere"), summary.group
+    served = summary.estimate("served_elsewhere")
+    group = summary.group
     if served is None or served.low < 1:
         return served
     count = int(
@@ -146,7 +156,8 @@ def hit_rate_cells(summary: Summary) -> dict[str, str]:
 
     Without `[copies]`, these are the studies with the lowest and the highest of `content.copies`.
     """
-    rare, popular = summary.estimate("found_rare"), summary.estimate("found_popular")
+    rare = summary.estimate("found_rare")
+    popular = summary.estimate("found_popular")
     content = summary.group.scenario.content
     if isinstance(content.placement, GivenCounts) and len(set(content.copies)) > 1:
         rare = _found_with(summary, min(content.copies))
@@ -154,12 +165,13 @@ def hit_rate_cells(summary: Summary) -> dict[str, str]:
     shares = {"rare found": rare, "popular found": popular}
     if not (rare or popular):
         shares = {"found": summary.estimate("retrievable")}
-    return {head: _cell(each, scale=100, unit="%") for head, each in shares.items() if each}
+    return {head: _cell(share, scale=100, unit="%") for head, share in shares.items() if share}
 
 
 def _found_with(summary: Summary, copies: int) -> Estimate | None:
     """The hit rate of the studies to which `content.copies` gives this number of holders."""
-    scenario, hits = summary.group.scenario, []
+    scenario = summary.group.scenario
+    hits = []
     for run in summary.group.runs:
         holders = np.take(scenario.content.copies, run.column("content").astype(int), mode="wrap")
         hits.append(run.share("retrievable", holders == copies))
@@ -175,7 +187,7 @@ def _cell(estimate: Estimate, scale: int = 1, unit: str = "") -> str:
     """A value and both ends of its interval, which is not symmetric for a share."""
     digits = 0 if estimate.value >= 100 else 1
     value, low, high = (
-        f"{each * scale:,.{digits}f}" for each in (estimate.value, estimate.low, estimate.high)
+        f"{value * scale:,.{digits}f}" for value in (estimate.value, estimate.low, estimate.high)
     )
     return f"{value}{unit} [{low}, {high}]" if estimate.bounded else f"{value}{unit} [unknown]"
 
@@ -186,13 +198,14 @@ def summary_table(sweep: Sweep) -> Any:
     Raises:
         LocalFault: no run is finished.
     """
-    points, tables = [], []
-    for values, runs in groupby(sweep.done(), lambda each: each.values):
-        (group,) = ResultFolder.of([(each.load(), values) for each in runs]).groups
+    points = []
+    tables = []
+    for values, runs in groupby(sweep.done(), lambda run: run.values):
+        (group,) = ResultFolder.of([(run.load(), values) for run in runs]).groups
         rows = [
-            (len(group.runs), each.key, *map(_known, (it.value, it.low, it.high)), each.label)
-            for each in summary_of(group).findings.values()
-            if (it := each.estimate) is not None
+            (len(group.runs), finding.key, *map(_known, (it.value, it.low, it.high)), finding.label)
+            for finding in summary_of(group).findings.values()
+            if (it := finding.estimate) is not None
         ]
         points.append(values)
         tables.append(pa.table(list(zip(*rows, strict=True)), schema=SUMMARY))

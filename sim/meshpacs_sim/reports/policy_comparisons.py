@@ -58,14 +58,17 @@ def is_as_real_nodes(table: CopiesTable) -> bool:
 def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Policies]]:
     """For each condition with several policies, the baseline point and all the policies."""
     found: dict[str, Policies] = {}
-    keys = {key: key.startswith(POLICY_KEYS) for each in summaries for key in each.group.values}
+    keys = {
+        key: key.startswith(POLICY_KEYS) for summary in summaries for key in summary.group.values
+    }
     for key in keys.keys() & LIMIT_KEYS if "copies.strategy" in keys else ():
-        keys[key] = any(each.group.values[key] is None for each in summaries)
+        keys[key] = any(summary.group.values[key] is None for summary in summaries)
     # Beside the default cache, another size is a policy of its own, and not a point of a curve.
-    sizes = {each.group.scenario.copies.cache_gb for each in summaries}
+    sizes = {summary.group.scenario.copies.cache_gb for summary in summaries}
     names_caches = keys.get("copies.cache_gb") and DEFAULTS.cache_gb in sizes
-    for each in summaries:
-        values, table = each.group.values, each.group.scenario.copies
+    for summary in summaries:
+        values = summary.group.values
+        table = summary.group.scenario.copies
         words = short_values(values, [key for key, of_policy in keys.items() if not of_policy])
         if table.days:
             name = name_of(table)
@@ -73,9 +76,12 @@ def by_conditions(summaries: Sequence[Summary]) -> dict[str, tuple[Group, Polici
                 name += f" of {table.cache_gb:g} GB"
             if keys.get("copies.moves") and not table.moves:
                 name += ", no moves"
-            found.setdefault(words, {}).setdefault(name, []).append(each)
+            found.setdefault(words, {}).setdefault(name, []).append(summary)
     return {
-        words: (max((each.group for its in some.values() for each in its), key=_likeness), some)
+        words: (
+            max((summary.group for its in some.values() for summary in its), key=_likeness),
+            some,
+        )
         for words, some in found.items()
         if len(some) > 1
     }
@@ -98,11 +104,13 @@ def difference(pairs: Pairs, key: str) -> Estimate | None:
     """
     found: dict[int, list[float]] = {}
     for points, base in pairs:
-        runs = [run for each in points for run in each.group.runs]
+        runs = [run for point in points for run in point.group.runs]
         for seed, theirs in ((run.scenario.seed, copy_measures(run)) for run in base.runs):
             ours = [copy_measures(run) for run in runs if run.scenario.seed == seed]
-            if ours and all(key in each for each in (*ours, theirs)):
-                x, y = np.array(sorted((each.get("stored_gb", 0), each[key]) for each in ours)).T
+            if ours and all(key in measures for measures in (*ours, theirs)):
+                x, y = np.array(
+                    sorted((measures.get("stored_gb", 0), measures[key]) for measures in ours)
+                ).T
                 if x[0] <= (at := theirs.get("stored_gb", -1)) <= x[-1] or len(points) == 1:
                     found.setdefault(seed, []).append(float(np.interp(at, x, y)) - theirs[key])
     return mean_of_runs([*map(fmean, found.values())], base.scenario.measure.confidence)
@@ -114,7 +122,7 @@ def policy_differences(summaries: Sequence[Summary]) -> Table | None:
     overall: dict[tuple[str, str], Pairs] = {}
     for words, (base, policies) in by_conditions(summaries).items():
         for name, points in policies.items():
-            if any(each.group is base for each in points):
+            if any(point.group is base for point in points):
                 continue
             if encloses := difference([(points, base)], "holders"):
                 label = f"{name}, same bytes" if points[1:] else name
@@ -122,15 +130,16 @@ def policy_differences(summaries: Sequence[Summary]) -> Table | None:
                 overall.setdefault(("mean of all", label), []).append((points, base))
             package = points[0].group.scenario.copies.policy.__module__.partition(".")[0]
             if not encloses or (points[1:] and package not in OUR_PACKAGES):
-                for each in points:
-                    keys = [key for key in each.group.values if key.startswith(POLICY_KEYS)]
-                    compared[words, short_values(each.group.values, keys)] = [([each], base)]
+                for point in points:
+                    keys = [key for key in point.group.values if key.startswith(POLICY_KEYS)]
+                    compared[words, short_values(point.group.values, keys)] = [([point], base)]
     if not compared:
         return None
-    rows, keys = [], [key for key in HEADS if any(each.estimate(key) for each in summaries)]
+    rows = []
+    keys = [key for key in HEADS if any(summary.estimate(key) for summary in summaries)]
     for names, pairs in (compared | {at: its for at, its in overall.items() if its[1:]}).items():
         found = [difference(pairs, key) for key in keys]
-        seeds = max(each.n if each else 0 for each in found)
+        seeds = max(estimate.n if estimate else 0 for estimate in found)
         rows.append([*names, str(seeds), *map(_signed, keys, found)])
     caption = f"Each policy minus {name_of(base.scenario.copies)}, paired by seed; shares in points"
     if any(label.endswith("same bytes") for _, label in compared):

@@ -121,7 +121,7 @@ def html_of(folder: ResultFolder, *, manifest: bool = True) -> bytes:
     """The page as bytes."""
     summaries = [summary_of(group) for group in folder.groups]
     pictures = plots_of(folder, summaries)
-    figures = "".join(html_page.figure(each.title, each.inline()) for each in pictures)
+    figures = "".join(html_page.figure(picture.title, picture.inline()) for picture in pictures)
     warnings = warnings_of(folder, summaries)
     sections = [
         ("result", "Result", _result(summaries, has_warnings=bool(warnings))),
@@ -135,7 +135,7 @@ def html_of(folder: ResultFolder, *, manifest: bool = True) -> bytes:
         ("how", "Methods", _methods()),
     ]
     if _has_viewers(summaries):
-        sections = [each for each in sections if each[0] not in OF_SEARCHES]
+        sections = [section for section in sections if section[0] not in OF_SEARCHES]
     if manifest:
         sections.append(("manifest", "Manifest", _manifest(folder)))
     # The text is the author's, and may mention values that `--set` has replaced.
@@ -146,7 +146,7 @@ def html_of(folder: ResultFolder, *, manifest: bool = True) -> bytes:
 
 
 def _has_viewers(summaries: Sequence[Summary]) -> bool:
-    return any(each.group.scenario.viewers.count for each in summaries)
+    return any(summary.group.scenario.viewers.count for summary in summaries)
 
 
 def _warnings(warnings: Sequence[str]) -> str:
@@ -156,12 +156,18 @@ def _warnings(warnings: Sequence[str]) -> str:
 
 
 def _result(summaries: Sequence[Summary], *, has_warnings: bool) -> str:
-    keys = [key for key in CHIEF_OF_COPIES if any(each.estimate(key) for each in summaries)]
+    keys = [key for key in CHIEF_OF_COPIES if any(summary.estimate(key) for summary in summaries)]
     either = "retrievable_or_local"
-    if any(each.estimate(either) not in (None, each.estimate("retrievable")) for each in summaries):
+    if any(
+        summary.estimate(either) not in (None, summary.estimate("retrievable"))
+        for summary in summaries
+    ):
         keys.append(either)
     keys += CHIEF_OF_VIEWERS if _has_viewers(summaries) else CHIEF
-    rows = [[each.group.name, *(_cell(each.findings[key]) for key in keys)] for each in summaries]
+    rows = [
+        [summary.group.name, *(_cell(summary.findings[key]) for key in keys)]
+        for summary in summaries
+    ]
     heads = ["", *(HEADS.get(key, summaries[0].findings[key].label) for key in keys)]
     html = html_page.table(Table(f"Main measures, {_with_intervals(summaries)}", heads, rows))
     if has_warnings:
@@ -177,14 +183,14 @@ def _compared(folder: ResultFolder, summaries: Sequence[Summary]) -> str:
     if compared:
         rows = [
             [
-                each.group.name,
-                each.other.name,
-                _points(each.differences["retrievable"]),
-                _points(each.differences["discovered"]),
-                _text(each.differences["messages"]),
-                _text(each.differences["bytes"]),
+                comparison.group.name,
+                comparison.other.name,
+                _points(comparison.differences["retrievable"]),
+                _points(comparison.differences["discovered"]),
+                _text(comparison.differences["messages"]),
+                _text(comparison.differences["bytes"]),
             ]
-            for each in compared
+            for comparison in compared
         ]
         heads = ["", "minus", *(HEADS[key] for key in CHIEF[:4])]
         caption = "Differences on the same meshes with the same queries"
@@ -204,7 +210,7 @@ def _with_intervals(summaries: Sequence[Summary]) -> str:
 def _points(estimate: Estimate | None) -> str:
     if estimate is None:
         return NOTHING
-    value, low, high = (100 * each for each in (estimate.value, estimate.low, estimate.high))
+    value, low, high = (100 * share for share in (estimate.value, estimate.low, estimate.high))
     return _text(Estimate(value, low, high, estimate.n))
 
 
@@ -213,12 +219,12 @@ def _measures(summaries: Sequence[Summary]) -> str:
     for first in range(0, len(summaries), SIDE_BY_SIDE):
         beside = summaries[first : first + SIDE_BY_SIDE]
         rows = []
-        findings = {key: it for each in beside for key, it in each.findings.items()}
+        findings = {key: it for summary in beside for key, it in summary.findings.items()}
         for key, finding in findings.items():
-            cells = [_text(each.estimate(key), share=finding.share) for each in beside]
+            cells = [_text(summary.estimate(key), share=finding.share) for summary in beside]
             if any(cell != NOTHING for cell in cells):
                 rows.append([_sentence(finding.label), *cells])
-        heads = ["", *(each.group.name for each in beside)]
+        heads = ["", *(summary.group.name for summary in beside)]
         tables.append(html_page.table(Table(f"All, {_with_intervals(beside)}", heads, rows)))
     return "".join(tables) + html_page.paragraphs(
         "“unknown”: there are too few observations to bound the interval. –: there was nothing to"
@@ -229,15 +235,15 @@ def _measures(summaries: Sequence[Summary]) -> str:
 def _by_copies(summaries: Sequence[Summary]) -> str:
     rows = [
         [
-            each.group.name,
+            summary.group.name,
             plain(row.copies),
             plain(row.queries),
             _text(row.retrievable, share=True),
             _text(row.discovered, share=True),
             _text(row.messages),
         ]
-        for each in summaries
-        for row in each.by_copies
+        for summary in summaries
+        for row in summary.by_copies
     ]
     heads = ["", "copies", "queries", *(HEADS[key] for key in CHIEF[:3])]
     return html_page.table(Table("By number of copies, online or not", heads, rows))
@@ -255,9 +261,9 @@ def _kinds(summaries: Sequence[Summary]) -> str:
     }
     for purpose, rate in rates.items():
         rows = [
-            [each.group.name, kind.type, _text(kind.messages), _text(kind.bytes)]
-            for each in summaries
-            for kind in each.kinds
+            [summary.group.name, kind.type, _text(kind.messages), _text(kind.bytes)]
+            for summary in summaries
+            for kind in summary.kinds
             if kind.purpose == purpose
         ]
         if rows:
@@ -269,8 +275,8 @@ def _kinds(summaries: Sequence[Summary]) -> str:
 def _scenario(folder: ResultFolder) -> str:
     # Name and description are already at the top of the page.
     known = {folder.name, " ".join(folder.about.split())}
-    paragraphs = (" ".join(each.split()) for each in folder.words.split("\n\n"))
-    words = "\n\n".join(each for each in paragraphs if each not in known)
+    paragraphs = (" ".join(paragraph.split()) for paragraph in folder.words.split("\n\n"))
+    words = "\n\n".join(paragraph for paragraph in paragraphs if paragraph not in known)
     return html_page.paragraphs(words) + html_page.folded(
         "Scenario file", html_page.verbatim(folder.text)
     )
@@ -296,7 +302,7 @@ def _manifest(folder: ResultFolder) -> str:
         ["Python", str(machine.get("python", ""))],
         *([name, str(version)] for name, version in machine.get("packages", {}).items()),
     ]
-    each = [
+    run_rows = [
         [
             str(manifest.get("digest", ""))[:16],
             str(manifest.get("seed", "")),
@@ -309,7 +315,7 @@ def _manifest(folder: ResultFolder) -> str:
     ]
     heads = ["scenario", "seed", "queries", "started", "duration", "interrupted"]
     return html_page.table(Table("The first run", ["", ""], rows)) + html_page.folded(
-        f"All {len(each)} runs", html_page.table(Table("Runs", heads, each))
+        f"All {len(run_rows)} runs", html_page.table(Table("Runs", heads, run_rows))
     )
 
 

@@ -59,7 +59,9 @@ class Observations:
 
     @cached_property
     def _sent(self) -> Bools:
-        return np.array([each in SENT for each in self.results.queries["ended"].to_pylist()], bool)
+        return np.array(
+            [ending in SENT for ending in self.results.queries["ended"].to_pylist()], bool
+        )
 
     def column(self, name: str) -> Floats:
         """One column of all rows, including the warm-up."""
@@ -150,8 +152,8 @@ class Group:
 
     def name_without(self, key: str) -> str:
         """The name of the group without the value of one key."""
-        rest = [each for each in self.values if each != key]
-        elsewhere = short_values(self.values, [each for each in rest if not _is_search(each)])
+        rest = [other for other in self.values if other != key]
+        elsewhere = short_values(self.values, [other for other in rest if not _is_search(other)])
         of_search = any(map(_is_search, rest)) or not elsewhere
         value = short_values(self.values, [key]) if _is_search(key) else None
         search = [part for part in self.search.split(", ") if of_search and part != value]
@@ -207,7 +209,7 @@ class ResultFolder:
         if not (folder / SWEEP_FILE).exists():
             return cls.of([(load(folder), {})])
         sweep = Sweep.load(folder)
-        done = [(each.load(), each.values) for each in sweep.done()]
+        done = [(run.load(), run.values) for run in sweep.done()]
         if not done:
             raise LocalFault(f"{folder} has no finished run.", "Run `meshpacs-sim sweep` again.")
         return cls.of(done, sweep.name, len(sweep.runs) - len(done))
@@ -231,7 +233,7 @@ class ResultFolder:
             )
         first = max(grouped.values(), key=len)[0][0].scenario  # not one of `sweep.once`
         varied = _varying_keys([values for _, values in runs])
-        names = _search_names([each[0][0].scenario for each in grouped.values()])
+        names = _search_names([runs[0][0].scenario for runs in grouped.values()])
         points = tuple(Point(values, run.scenario) for run, values in runs)
         return cls(
             name or first.name,
@@ -239,8 +241,8 @@ class ResultFolder:
             first.text,
             described(Grid(first, points)),
             tuple(
-                _group(each, name, varied)
-                for each, name in zip(grouped.values(), names, strict=True)
+                _group(runs, name, varied)
+                for runs, name in zip(grouped.values(), names, strict=True)
             ),
             tuple(run.manifest for run, _ in runs),
             missing,
@@ -253,14 +255,14 @@ def _group(runs: list[tuple[Run, Mapping[str, Any]]], search: str, varied: list[
     conditions = short_values(values, elsewhere)
     of_search = len(elsewhere) < len(varied) or not conditions
     name = ", ".join(filter(None, (search if of_search else "", conditions)))
-    opened = sorted(runs, key=lambda each: each[0].scenario.seed)
-    observed = tuple(Observations(each.scenario, each.results) for each, _ in opened)
+    opened = sorted(runs, key=lambda run: run[0].scenario.seed)
+    observed = tuple(Observations(run.scenario, run.results) for run, _ in opened)
     return Group({key: values.get(key) for key in varied}, name, search, conditions, observed)
 
 
 def _search_names(scenarios: list[Scenario]) -> list[str]:
     """Name each strategy by its key and as few of its parameters as distinguish all of them."""
-    tables = [dict(each.tree["search"]) for each in scenarios]
+    tables = [dict(scenario.tree["search"]) for scenario in scenarios]
     words = [str(table.pop("strategy", "")) for table in tables]
     names = [word.replace("_", " ") for word in words]
     for word in dict.fromkeys(words):

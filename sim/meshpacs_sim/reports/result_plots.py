@@ -73,12 +73,12 @@ def plot(results: Path, out: Path, form: Form = "svg", only: Sequence[str] = ())
     """
     folder = ResultFolder.load(results)
     plots = list(plots_of(folder, [summary_of(group) for group in folder.groups]))
-    names = [each.name for each in plots]
+    names = [picture.name for picture in plots]
     for name in only:
         if name not in names:
             available = f"Available plots: {', '.join(names)}." if names else ""
             raise LocalFault(f"{results} has no plot {name!r}.", available)
-    return [_write(each, out, form) for each in plots if not only or each.name in only]
+    return [_write(picture, out, form) for picture in plots if not only or picture.name in only]
 
 
 def main_plots(summaries: Sequence[Summary], out: Path) -> Iterator[str]:
@@ -88,9 +88,9 @@ def main_plots(summaries: Sequence[Summary], out: Path) -> Iterator[str]:
     """
     others = {file for form in get_args(Form) for file in out.glob(f"*.{form}")}
     plots = list(_policy_plots(summaries))
-    for each in plots or islice(chain(_tradeoffs(summaries), _sweeps(summaries)), 2):
-        others.discard(file := _write(each, out, "svg"))
-        yield f"{file}: {each.title}"
+    for picture in plots or islice(chain(_tradeoffs(summaries), _sweeps(summaries)), 2):
+        others.discard(file := _write(picture, out, "svg"))
+        yield f"{file}: {picture.title}"
     if names := ", ".join(sorted(file.name for file in others)):
         yield f"warning: not drawn again, and perhaps of an earlier sweep: {names}"
 
@@ -132,7 +132,8 @@ def _tradeoffs(summaries: Sequence[Summary]) -> Iterator[Plot]:
             summary.estimate, ("messages", "retrievable", "discovered")
         )
         if messages and retrievable and discovered:
-            name, search = summary.group.search, summary.group.scenario.search
+            name = summary.group.search
+            search = summary.group.scenario.search
             name += f", ttl {search.ttl}" if name == "ball" else ""
             by_conditions.setdefault(summary.group.conditions, []).append(
                 StrategyPoint(
@@ -163,8 +164,9 @@ def _rare_and_popular(summaries: Sequence[Summary]) -> Iterator[Plot]:
     if not measured:
         return
     # The strategy with the highest cost for rare content is at the top.
-    measured.sort(key=lambda each: -each[2][0].value)
-    found, cost = [], []
+    measured.sort(key=lambda row: -row[2][0].value)
+    found = []
+    cost = []
     for at, count in enumerate(ends):
         kind = f"{count} {'copy' if count == 1 else 'copies'}"
         retrievable = [rows[at].retrievable for _, rows, _ in measured]
@@ -177,7 +179,7 @@ def _rare_and_popular(summaries: Sequence[Summary]) -> Iterator[Plot]:
         Column("queries that found\na copy online", found, share=True),
         Column("messages per query,\nof all nodes", cost),
     ]
-    upkeep = [each for summary, _, _ in measured if (each := summary.estimate("upkeep"))]
+    upkeep = [estimate for summary, _, _ in measured if (estimate := summary.estimate("upkeep"))]
     if len(upkeep) == len(measured):
         title = "upkeep: messages per\nnode and hour"
         if any(summary.group.scenario.fidelity == "kernel" for summary in summaries):
@@ -190,7 +192,9 @@ def _rare_and_popular(summaries: Sequence[Summary]) -> Iterator[Plot]:
 def _by_copies(summaries: Sequence[Summary]) -> Iterator[Plot]:
     if not any(len(summary.by_copies) > 1 for summary in summaries):
         return
-    both = any(row.discovered != row.retrievable for each in summaries for row in each.by_copies)
+    both = any(
+        row.discovered != row.retrievable for summary in summaries for row in summary.by_copies
+    )
     rows_of = {id(summary.group): summary.by_copies for summary in summaries}
     panels = []
     for title, named in _panels([summary.group for summary in summaries]):
@@ -237,7 +241,9 @@ def _sweeps(summaries: Sequence[Summary]) -> Iterator[Plot]:
         return
     words = key.rsplit(".", 1)[-1].replace("_", " ")
     steep = numbers[0] > 0 and numbers[-1] >= 10 * numbers[0]
-    own = sorted({name for each in summaries for name in each.findings if name.startswith(PREFIX)})
+    own = sorted(
+        {name for summary in summaries for name in summary.findings if name.startswith(PREFIX)}
+    )
     for measure, label, file in (
         *SWEPT_MEASURES,
         *((name, label_of(name), name.replace("_", "-")) for name in own),
@@ -249,7 +255,7 @@ def _sweeps(summaries: Sequence[Summary]) -> Iterator[Plot]:
         if not 0 < len(lines) <= SERIES:
             continue
         share = swept[0].findings[measure].share
-        values = [each.value for line in lines for each in line.y]
+        values = [estimate.value for line in lines for estimate in line.y]
         if measure == "upkeep_bytes" and not any(values):
             continue
         wide = min(values) > 0 and max(values) >= 10 * min(values)
@@ -270,27 +276,27 @@ def _swept_key(summaries: Sequence[Summary]) -> tuple[str, list[float]]:
     best: tuple[str, list[float]] = ("", [])
     for key in summaries[0].group.values:
         values = [summary.group.values.get(key) for summary in summaries]
-        if all(type(each) is not bool and isinstance(each, int | float | None) for each in values):
-            numbers = sorted({float(each) for each in values if each is not None})
+        if all(
+            type(value) is not bool and isinstance(value, int | float | None) for value in values
+        ):
+            numbers = sorted({float(value) for value in values if value is not None})
             if len(numbers) > max(1, len(best[1])):
                 best = key, numbers
     return best
 
 
 def _distributions(groups: Sequence[Group]) -> Iterator[Plot]:
-    latency, hops = (
-        "milliseconds until the origin knew of a copy",
-        "hops from the origin to the first copy",
-    )
+    latency = "milliseconds until the origin knew of a copy"
+    hops = "hops from the origin to the first copy"
     for name, column, title, label, unit in (
         ("latency", "latency_us", "Time to the first copy", latency, MILLISECOND_US),
         ("hops", "hops", "Hops to the first copy", hops, 1),
     ):
         panels = [
-            (conditions, [_observations(each, group, column, unit) for each, group in named])
+            (conditions, [_observations(label, group, column, unit) for label, group in named])
             for conditions, named in _panels(groups)
         ]
-        values = [each.values for _, series in panels for each in series if len(each.values)]
+        values = [sample.values for _, series in panels for sample in series if len(sample.values)]
         if values:
             low, high = min(map(np.min, values)), max(map(np.max, values))
             logarithmic = unit > 1 or bool(high >= LOGARITHMIC_FROM * low)
@@ -323,11 +329,11 @@ def availability_plots(groups: Sequence[Group]) -> Iterator[Plot]:
     scale, unit = _unit(groups)
     for group in groups[: SERIES // 2]:
         online, copies = (
-            _over_time(group, each, scale) for each in ("contents_available", "copies_up")
+            _over_time(group, column, scale) for column in ("contents_available", "copies_up")
         )
-        if len(online.x) < 2 or all(each.value == 1 for each in copies.y):
+        if len(online.x) < 2 or all(estimate.value == 1 for estimate in copies.y):
             continue  # no node ever went offline
-        if any(each.y == online.y for each in series[::2]):
+        if any(curve.y == online.y for curve in series[::2]):
             continue  # another strategy on the same mesh
         name = group.conditions + ": " if group.conditions else ""
         labels = "contents with a copy online", "copies online"
@@ -336,14 +342,15 @@ def availability_plots(groups: Sequence[Group]) -> Iterator[Plot]:
         series += [replace(online, name=name + labels[0]), replace(copies, name=name + labels[1])]
     if series:
         shade = _warm_up(groups, scale)
-        x_axis, y_axis = Axis(f"simulated time ({unit})"), Axis("share", share=True)
+        x_axis = Axis(f"simulated time ({unit})")
+        y_axis = Axis("share", share=True)
         panels = [Panel("", series)]
         yield curves("availability", "Availability over time", panels, x_axis, y_axis, shade)
 
 
 def _unit(groups: Sequence[Group]) -> tuple[float, str]:
     """The unit of time for the longest run: its length in hours, and its name."""
-    hours = max(run.sample_times.max(initial=0) for each in groups for run in each.runs) / HOUR_US
+    hours = max(run.sample_times.max(initial=0) for group in groups for run in group.runs) / HOUR_US
     for name, scale, least in UNITS:
         if hours >= least:
             return scale, name

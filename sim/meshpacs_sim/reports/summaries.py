@@ -89,18 +89,22 @@ class Summary:
 
 def summary_of(group: Group) -> Summary:
     """Compute every measure of one group."""
-    runs, confidence = group.runs, group.scenario.measure.confidence
+    runs = group.runs
+    confidence = group.scenario.measure.confidence
     findings = {}
     for measures in (_queries, _loads, _availability, _copies, _viewers, _own):
         for key, label, estimator, values in measures(runs):
-            known = [each for each in values if each is not None]
-            found, correlated = estimator(known, confidence=confidence) if known else None, False
+            known = [value for value in values if value is not None]
+            found = estimator(known, confidence=confidence) if known else None
+            correlated = False
             if isinstance(found, RunEstimate):
-                correlated, found = found.correlated, found.estimate
+                correlated = found.correlated
+                found = found.estimate
             share = estimator is share_over or key in MEAN_SHARES
             found = found if measures is _own else _from_0(found)
             findings[key] = Finding(key, label, found, share, correlated)
-    by_copies, kinds = _by_copies(runs, confidence), _kinds(runs, confidence)
+    by_copies = _by_copies(runs, confidence)
+    kinds = _kinds(runs, confidence)
     return Summary(group, findings, tuple(by_copies), tuple(kinds))
 
 
@@ -124,7 +128,7 @@ def _queries(runs: Runs) -> Measures:
     def cost(column: str) -> list[Floats]:
         return [run.cost(column) for run in runs]
 
-    median, p99 = (partial(quantile_over, q=each) for each in (0.5, P99))
+    median, p99 = (partial(quantile_over, q=quantile) for quantile in (0.5, P99))
     yield "discovered", "queries that discovered a holder", share_over, shares("discovered")
     yield "retrievable", "queries that found a copy online", share_over, shares("retrievable")
     up = [run.share("retrievable", run.column("copies_up") > 0) for run in runs]
@@ -178,7 +182,8 @@ def _retrievable_or_local(run: Observations) -> Floats | None:
 
 def _loads(runs: Runs) -> Measures:
     received = "messages received by a node, for 1,000 queries of the mesh"
-    sent, sizes = received.replace("received", "sent"), received.replace("messages", "bytes")
+    sent = received.replace("received", "sent")
+    sizes = received.replace("messages", "bytes")
     p99 = partial(np.quantile, q=P99, method="inverted_cdf")
     measures: list[tuple[str, str, Callable[[Floats], SupportsFloat]]] = [
         ("received_mean", f"{received}: mean", np.mean),
@@ -262,7 +267,8 @@ MEAN_SHARES = {"coverage", "available", "copies_online", "nodes_online", "held",
 
 def copy_measures(run: Observations) -> dict[str, float]:
     """The measures of `COPY_SHARES` and `COPY_COUNTS` that exist for a run with `[copies]`."""
-    n, table = run.totals, run.scenario.copies
+    n = run.totals
+    table = run.scenario.copies
     elsewhere = n["requests_rare"] + n["requests_popular"]
     ratios: dict[str, tuple[float, float]] = {
         "served": (n["served_all"], n["requests_all"]),
@@ -300,7 +306,7 @@ def _copies(runs: Runs) -> Measures:
     runs = [run for run in runs if run.scenario.copies.days]
     measured = [copy_measures(run) for run in runs]
     for key, label in (COPY_SHARES | COPY_COUNTS).items():
-        yield key, label, mean_of_runs, [each.get(key) for each in measured]
+        yield key, label, mean_of_runs, [measures.get(key) for measures in measured]
     runs = [run for run in runs if isinstance(run.scenario.workload, Workload)]
     for at, kind in enumerate(("rare", "popular")):
         found = [run.share("retrievable", run.column("content") % 2 == at) for run in runs]
@@ -314,17 +320,17 @@ def _viewers(runs: Runs) -> Measures:
     """The measures of how the browsers of `[viewers]` loaded their study."""
     totals = [run.totals for run in runs if run.scenario.viewers.count]
     label = "bytes sent by the clinic, in times the study"
-    yield "clinic_sent", label, mean_of_runs, [each["clinic_sent"] for each in totals]
-    complete = [complete_us(each) for each in totals if each["clinic_lost_us"] < 0]
+    yield "clinic_sent", label, mean_of_runs, [run["clinic_sent"] for run in totals]
+    complete = [complete_us(run) for run in totals if run["clinic_lost_us"] < 0]
     label = "seconds until the first browser had the whole study"
     yield "first_complete_s", label, mean_of_runs, [times[0] / SECOND for times in complete]
     label = "seconds until the last one had it"
     yield "last_complete_s", label, mean_of_runs, [times[-1] / SECOND for times in complete]
-    lost = [each for each in totals if each["clinic_lost_us"] >= 0]
+    lost = [run for run in totals if run["clinic_lost_us"] >= 0]
     label = "part of the study that a browser had without the clinic"
-    yield "held", label, mean_of_runs, [each["leaves_held"] / each["contents"] for each in lost]
+    yield "held", label, mean_of_runs, [run["leaves_held"] / run["contents"] for run in lost]
     label = "seconds until it had that, after the clinic went offline"
-    seconds = [(each["simulated_us"] - each["clinic_lost_us"]) / SECOND for each in lost]
+    seconds = [(run["simulated_us"] - run["clinic_lost_us"]) / SECOND for run in lost]
     yield "exchanged_s", label, mean_of_runs, seconds
 
 

@@ -23,9 +23,14 @@ from meshpacs_sim.kernel.compiler import Word, below, compiled, draw
 from meshpacs_sim.reproductions.reproduction import Reproduction, agreeing, certain, near, with_plot
 from meshpacs_sim.statistics.intervals import Estimate, proportion_of
 
-SIZE, SPLIT = 100_000, 2
-MANY, FEW = 64, 8
-"""Degrees of the two meshes."""
+SIZE = 100_000
+SPLIT = 2
+MANY = 64
+"""Degree of the dense mesh."""
+
+FEW = 8
+"""Degree of the sparse mesh."""
+
 SIZE_FACTORS = (0.25, 0.5, 0.75, 1.0, 1.25, 1.5, 2.0)
 """The values of c: the size of a bubble in units of the square root of n."""
 SEARCHES = 4_000
@@ -64,10 +69,14 @@ def _met(
     sizes = np.empty(4 * reach + 4, np.int64)
     for bubble in range(2):
         place = draw(seed, np.uint64(bubble), _PLACE, np.uint64(search))
-        nodes[0], senders[0], sizes[0] = below(place, size), -1, reach
+        nodes[0] = below(place, size)
+        senders[0] = -1
+        sizes[0] = reach
         first, last = 0, 1
         while first < last:
-            node, sender, remaining = nodes[first], senders[first], sizes[first] - 1
+            node = nodes[first]
+            sender = senders[first]
+            remaining = sizes[first] - 1
             first += 1
             if bubble == 0:
                 content[node] = search
@@ -81,7 +90,9 @@ def _met(
                 end = ends[starts[node] + turn % degree]
                 turn += 1
                 if end != sender:
-                    nodes[last], senders[last], sizes[last] = end, node, (remaining + part) // SPLIT
+                    nodes[last] = end
+                    senders[last] = node
+                    sizes[last] = (remaining + part) // SPLIT
                     last += 1
                     part -= 1
     return met
@@ -97,13 +108,18 @@ def sets_meet(reach: int, seed: int) -> list[bool]:
     missed = np.ones(SEARCHES, np.bool_)
     for drawn in range(reach):
         missed &= random.below("node", SIZE - drawn, SEARCHES) >= reach
-    return [not each for each in missed]
+    return [not is_missed for is_missed in missed]
 
 
 def reproduce() -> Reproduction:
     """Compute the whole curve."""
-    many, few = regular(SIZE, MANY, 1), regular(SIZE, FEW, 1)
-    findings, by_sets, by_many, by_few, expected = [], [], [], [], []
+    many = regular(SIZE, MANY, 1)
+    few = regular(SIZE, FEW, 1)
+    findings = []
+    by_sets = []
+    by_many = []
+    by_few = []
+    expected = []
     for at, c in enumerate(SIZE_FACTORS):
         reach = round(c * SIZE**0.5)
         expected.append(1 - exp(-(c**2)))
@@ -117,11 +133,12 @@ def reproduce() -> Reproduction:
         findings.append(near(what, expected[-1], by_many[-1], DISTANCE))
         by_few.append(success(few, reach, at))
     series = [
-        Curve("1 - exp(-c²)", SIZE_FACTORS, [certain(each) for each in expected]),
+        Curve("1 - exp(-c²)", SIZE_FACTORS, [certain(value) for value in expected]),
         Curve("random sets", SIZE_FACTORS, by_sets, hollow=True),
         Curve(f"bubblecast, degree {MANY}", SIZE_FACTORS, by_many),
         Curve(f"bubblecast, degree {FEW}", SIZE_FACTORS, by_few),
     ]
     title = "Probability that two bubbles meet"
-    x, y = Axis("c: nodes of a bubble, in units of √n"), Axis("successful searches", share=True)
+    x = Axis("c: nodes of a bubble, in units of √n")
+    y = Axis("successful searches", share=True)
     return with_plot("bubblestorm", findings, title, series, x, y)

@@ -43,11 +43,14 @@ class RumourMongering(SearchProtocol):
     after k unnecessary pushes in a row."""
 
     def start(self, node: Node) -> None:
-        node.state.infected_in, node.state.unnecessary, node.state.timers = {}, {}, {}
+        node.state.infected_in = {}
+        node.state.unnecessary = {}
+        node.state.timers = {}
 
     def search(self, node: Node, query: OwnQuery) -> None:
         node.count("infected", query=query)
-        node.state.infected_in[query], node.state.unnecessary[query] = _cycle(node), 0
+        node.state.infected_in[query] = _cycle(node)
+        node.state.unnecessary[query] = 0
         self._push_in_next_cycle(node, query)
 
     def _push_in_next_cycle(self, node: Node, query: OwnQuery) -> None:
@@ -61,7 +64,8 @@ class RumourMongering(SearchProtocol):
             self._push_in_next_cycle(node, query)
 
     def receive(self, node: Node, message: OwnMessage) -> None:
-        query, state = message.query, node.state
+        query = message.query
+        state = node.state
         assert query is not None
         if message.kind == "feedback":
             state.unnecessary[query] = 0 if message.data else state.unnecessary[query] + 1
@@ -96,7 +100,9 @@ def residue(k: int, *, blind: bool, sites: int = SITES, updates: int = UPDATES) 
 
 def reproduce() -> Reproduction:
     """Compare the residues of both tables."""
-    printed, findings, series = published("demers1987").values, [], []
+    printed = published("demers1987").values
+    findings = []
+    series = []
     for variant, (blind, ks) in VARIANTS.items():
         names = [f"{variant}, k = {k}: residue" for k in ks]
         ours = [residue(k, blind=blind) for k in ks]
@@ -107,5 +113,6 @@ def reproduce() -> Reproduction:
         paper = [certain(printed[name]) for name in names]
         series += [Curve(variant, ks, ours), Curve(f"{variant}: paper", ks, paper, hollow=True)]
     title = f"Sites that a rumour does not reach, of {SITES:,}"
-    x, y = Axis("k: how long a site stays interested"), Axis("residue", logarithmic=True)
+    x = Axis("k: how long a site stays interested")
+    y = Axis("residue", logarithmic=True)
     return with_plot("demers1987", findings, title, series, x, y)

@@ -30,7 +30,8 @@ MAX_HOPS = 12
 
 The comparison stops earlier once every search has a copy in reach.
 """
-COPIES, SEARCHES = 50, 200
+COPIES = 50
+SEARCHES = 200
 DRAWN = ("8-regular", "PLRG", "grid")
 OWN_COPY_HOPS = MAX_HOPS + 1
 """The distance assigned to a copy at the origin: out of reach, as it is not searched for."""
@@ -53,7 +54,8 @@ def compare_with_count(
     held = random_holders(np.full(searched, copies), mesh.size, 1)
     origins = Prng(1, b"reproductions/digests").below("origin", mesh.size, searched)
     searches = Searches(origins.astype(np.int32), np.arange(searched, dtype=np.int32))
-    scene, hops = all_online(mesh, held), hops_to_copies(mesh, searches, held)
+    scene = all_online(mesh, held)
+    hops = hops_to_copies(mesh, searches, held)
     findings: list[Finding] = []
     success: dict[int, dict[int, Estimate]] = {radius: {} for radius in RADII}
     for reach in range(1, MAX_HOPS + 1):

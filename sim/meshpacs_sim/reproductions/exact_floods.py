@@ -35,7 +35,8 @@ def reproduce() -> Reproduction:
         findings.append(exactly(f"{kind}: repeats", repeats, everyone.duplicates))
         uneven = floods.timed_flood(mesh, 0, SEED)
         findings.append(exactly(f"{kind}: Asks, random latencies", asks, uneven.messages))
-        graph, costs = mesh.graph(), []
+        graph = mesh.graph()
+        costs = []
         content = random_holders(np.ones(1, np.int64), mesh.size, 1)
         scene = Scene(SEED, mesh, np.ones(mesh.size, np.bool_), content)
         search = Searches(np.zeros(1, np.int32), np.zeros(1, np.int32))
@@ -54,5 +55,6 @@ def reproduce() -> Reproduction:
             costs.append(certain(flood.messages))
         series.append(Curve(kind, range(1, MAX_TTL + 1), costs))
     title = "Cost of a flood by TTL"
-    x, y = Axis("TTL, hops"), Axis("Asks", logarithmic=True)
+    x = Axis("TTL, hops")
+    y = Axis("Asks", logarithmic=True)
     return with_plot("exact_floods", findings, title, series, x, y)

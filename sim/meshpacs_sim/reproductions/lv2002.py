@@ -36,7 +36,8 @@ from meshpacs_sim.strategies.random_search import RandomWalkers
 from meshpacs_sim.strategies.strategy import Kind, Outcomes, Scene, Searches
 
 KINDS = ("PLRG", "random graph", "grid")
-CONTENTS, ZIPF_PERCENT = 100, 120
+CONTENTS = 100
+ZIPF_PERCENT = 120
 COPIES_SHARE = 0.01
 SEARCHES = 1_000
 RATIOS = (0.00125, 0.0025, 0.005, 0.01, 0.02)
@@ -58,10 +59,11 @@ def by_ttl(kind: str, mesh: Csr) -> tuple[list[Finding], Plot]:
     probability 1 - prod (1 - r / (n - 1 - j)) over j < k. Each search is compared with its own
     probability.
     """
-    findings, series = [], []
+    findings = []
+    series = []
     origins = [search * mesh.size // SEARCHES for search in range(SEARCHES)]
     hops = [floods.flood(mesh, origin).hops() for origin in origins]
-    asked = np.array([np.searchsorted(np.sort(each), TTLS, "right") - 1 for each in hops])
+    asked = np.array([np.searchsorted(np.sort(distances), TTLS, "right") - 1 for distances in hops])
     orders = [Prng(origin, b"lv/copies").order("holders", mesh.size) for origin in origins]
     for ratio in RATIOS:
         copies = round(ratio * mesh.size)
@@ -71,7 +73,9 @@ def by_ttl(kind: str, mesh: Csr) -> tuple[list[Finding], Plot]:
         holders = [
             order[order != origin][:copies] for origin, order in zip(origins, orders, strict=True)
         ]
-        nearest = np.array([each[at].min() for each, at in zip(hops, holders, strict=True)])
+        nearest = np.array(
+            [distances[at].min() for distances, at in zip(hops, holders, strict=True)]
+        )
         found = nearest[:, None] <= np.array(TTLS)
         expected = 1 - missing[asked]
         success = [proportion_of(hits, SEARCHES) for hits in found.sum(axis=0).tolist()]
@@ -145,7 +149,8 @@ def table_2(mesh: Csr) -> list[Finding]:
         done = strategy.search(all_online(mesh, copies), searches)
         asks = done.kinds[:, Kind.ASK] / mesh.size
         for measure, values in (("messages a node", asks), ("nodes visited", done.reached)):
-            printed, ours = published("lv2002").values[f"{name}: {measure}"], mean_of(values)
+            printed = published("lv2002").values[f"{name}: {measure}"]
+            ours = mean_of(values)
             found = within(f"Table 2 (second-hand), {name}: {measure}", printed, ours, 0.15)
             rule = f"{found.rule} of {printed:g}; deviates by {ours.value / printed - 1:+.1%}"
             findings.append(replace(found, rule=rule, printed=True))

@@ -21,14 +21,16 @@ from meshpacs_sim.statistics.intervals import Estimate, mean_of
 
 SIZE = 10_000
 DEGREES = (3, 4, 6, 8, 16)
-GRAPHS, ORIGINS = 10, 5
+GRAPHS = 10
+ORIGINS = 5
 SHARE = 0.005
 """Allowed relative difference."""
 
 
 def mean_field(size: int, degree: int) -> list[float]:
     """Expected nodes reached within 0, 1, 2, … hops, until another hop reaches less than one."""
-    unasked, stubs = size - 1.0, float(degree)
+    unasked = size - 1.0
+    stubs = float(degree)
     asked = [1.0]
     while unasked > 0.5:
         p = stubs / (degree * unasked + stubs)
@@ -71,5 +73,6 @@ def reproduce() -> Reproduction:
         series.append(Curve(f"degree {degree}, recursion", hops, [certain(x) for x in expected]))
         series.append(Curve(f"degree {degree}, floods", hops, ours, hollow=True))
     title = "Nodes reached after each hop"
-    x, y = Axis("hops"), Axis(f"nodes reached, of {SIZE}", logarithmic=True)
+    x = Axis("hops")
+    y = Axis(f"nodes reached, of {SIZE}", logarithmic=True)
     return with_plot("mean_field", findings, title, series, x, y)

@@ -43,7 +43,8 @@ def observed(graph: Csr, up_share: float, seed: int) -> float:
 
 def reproduce() -> Reproduction:
     """Compare every degree and share."""
-    findings, series = [], []
+    findings = []
+    series = []
     for degree in DEGREES:
         graphs = [regular(SIZE, degree, seed) for seed in range(GRAPHS)]
         ours: list[Estimate] = []

@@ -56,8 +56,10 @@ def compare_with_formula(size: int, degree: int) -> list[Finding]:
         wanted = 0 if isinstance(strategy, BroadcastTree) else flood_redundancy(size, degree)
         ours = redundancies(strategy, size, degree)
         what = f"degree {degree}, {name}: redundancy"
-        expected, mean = wanted / (size - 1), mean_of(ours / (size - 1))
-        rule, passed = "equal, each search", bool((ours == wanted).all())
+        expected = wanted / (size - 1)
+        mean = mean_of(ours / (size - 1))
+        rule = "equal, each search"
+        passed = bool((ours == wanted).all())
         findings.append(Finding(what, expected, mean, rule, passed))
     return findings
 
@@ -74,7 +76,8 @@ def reproduce() -> Reproduction:
         Curve("floods", DEGREES, floods, hollow=True),
         Curve("broadcast tree", DEGREES, trees),
     ]
-    findings = [each for row in by_degree for each in row]
+    findings = [value for row in by_degree for value in row]
     title = f"Redundant copies of a query with {SIZE} nodes"
-    x, y = Axis("neighbours of each node"), Axis("relative message redundancy")
+    x = Axis("neighbours of each node")
+    y = Axis("relative message redundancy")
     return with_plot("plumtree", findings, title, series, x, y)

@@ -36,7 +36,9 @@ def probes(copies: int, searched: int, *, again: bool) -> Int64s:
 
 def reproduce() -> Reproduction:
     """Compare with and without repeats, for every number of copies."""
-    findings, repeats, none = [], [], []
+    findings = []
+    repeats = []
+    none = []
     for copies in COPIES:
         again = probes(copies, SEARCHES, again=True)
         once = probes(copies, SEARCHES, again=False)

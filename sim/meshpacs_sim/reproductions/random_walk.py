@@ -15,7 +15,8 @@ from meshpacs_sim.statistics.intervals import Floats, mean_of
 
 SIZE = 200_000
 DEGREES = (3, 4, 6, 8, 16)
-WALKS, STEPS = 300, 1_000
+WALKS = 300
+STEPS = 1_000
 SHARE = 0.01
 """Allowed relative difference from a tree: a walk that has seen 0.5 % of all nodes meets some of
 them again."""
@@ -48,9 +49,10 @@ def reproduce() -> Reproduction:
         for d, wanted, rate in zip(DEGREES, expected, ours, strict=True)
     ]
     series = [
-        Curve("(d-2)/(d-1)", DEGREES, [certain(each) for each in expected]),
+        Curve("(d-2)/(d-1)", DEGREES, [certain(value) for value in expected]),
         Curve("walks", DEGREES, ours, hollow=True),
     ]
     title = "New nodes on a random walk"
-    x, y = Axis("degree"), Axis("steps that reach a new node", share=True)
+    x = Axis("degree")
+    y = Axis("steps that reach a new node", share=True)
     return with_plot("random_walk", findings, title, series, x, y)

@@ -185,8 +185,9 @@ READINGS = {
 
 def verdict(findings: Sequence[Finding]) -> str:
     """How many values there are, where they come from, and whether they were reproduced."""
-    results = [each.passed for each in findings]
-    printed, missed = sum(each.printed for each in findings), results.count(False)
+    results = [finding.passed for finding in findings]
+    printed = sum(finding.printed for finding in findings)
+    missed = results.count(False)
     others = f"{results.count(None)} without a verdict, of the others " if None in results else ""
     result = f"{missed} not reproduced" if missed else "all reproduced"
     return f"{len(results)} values, {printed} of them printed in a paper: {others}{result}"
@@ -194,21 +195,23 @@ def verdict(findings: Sequence[Finding]) -> str:
 
 def html_of(made: Sequence[tuple[str, Reproduction]]) -> bytes:
     """The page; the same findings give the same bytes."""
-    findings = [finding for _, each in made for finding in each.findings]
+    findings = [finding for _, result in made for finding in result.findings]
     opening = html_page.paragraphs(
         f"{verdict(findings)}. Values that are not printed follow from formulas or claims.\n\n"
         "Scenarios use the same graphs, floods and walkers. Seeds are fixed, so a second run gives "
         "the same page. Intervals have 95 % confidence. A value with an exact expectation must lie "
         "in the 99.9 % interval, because at 95 % one correct value in twenty would fail."
     )
-    sections = [(f"r-{name}", each.published.title, _section(each)) for name, each in made]
+    sections = [(f"r-{name}", result.published.title, _section(result)) for name, result in made]
     return html_page.page(
         "Reproductions of published results", sections, opening, "meshpacs-sim reproduce"
     )
 
 
 def _section(made: Reproduction) -> str:
-    pictures = "".join(html_page.figure(each.title, each.inline()) for each in made.pictures)
+    pictures = "".join(
+        html_page.figure(picture.title, picture.inline()) for picture in made.pictures
+    )
     table = html_page.table(
         Table(
             f"{made.published.title}: all values",
@@ -242,9 +245,13 @@ def csv_of(made: Sequence[tuple[str, Reproduction]]) -> bytes:
     columns = "reproduction", "what", "expected", "ours", "low", "high", "rule", "passed", "printed"
     rows = []
     for name, reproduction in made:
-        for each in reproduction.findings:
-            numbers = map(float, (each.expected, each.ours.value, each.ours.low, each.ours.high))
-            rows.append([name, each.what, *numbers, each.rule, each.passed, each.printed])
+        for finding in reproduction.findings:
+            numbers = map(
+                float, (finding.expected, finding.ours.value, finding.ours.low, finding.ours.high)
+            )
+            rows.append(
+                [name, finding.what, *numbers, finding.rule, finding.passed, finding.printed]
+            )
     return to_csv(columns, rows)
 
 

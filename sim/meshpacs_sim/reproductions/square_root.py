@@ -22,7 +22,9 @@ from meshpacs_sim.statistics.intervals import Estimate, Floats, mean_of
 from meshpacs_sim.strategies.placement import PLACEMENTS, divide_budget
 from meshpacs_sim.strategies.strategy import Int64s
 
-SIZE, CONTENTS, RHO = 1_000_000, 100, 1.0
+SIZE = 1_000_000
+CONTENTS = 100
+RHO = 1.0
 EXPONENTS_PERCENT = (0, 40, 80, 120, 160, 200)
 SEARCHES = 200_000
 ROUNDED = 0.005
@@ -91,7 +93,8 @@ def reproduce() -> Reproduction:
         series.append(Curve(f"{_plain(share)}, formula", exponents, theory[share]))
         series.append(Curve(f"{_plain(share)}, searches", exponents, ours[share], hollow=True))
     title = f"Probes until a copy is found, with {CONTENTS} contents and one copy for each node"
-    x, y = Axis("Zipf exponent of queries"), Axis("nodes asked, mean")
+    x = Axis("Zipf exponent of queries")
+    y = Axis("nodes asked, mean")
     return with_plot("square_root", findings, title, series, x, y)
 
 

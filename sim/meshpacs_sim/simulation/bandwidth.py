@@ -155,9 +155,9 @@ class LimitedNetwork(Network):
         self._conditions = conditions
         self._clock = clock
         bandwidths = conditions.host_bandwidths(seed, size)
-        self.up = [Uplink(each.up_bps) for each in bandwidths]
+        self.up = [Uplink(bandwidth.up_bps) for bandwidth in bandwidths]
         """Upload of each host."""
-        self.down = [FifoQueue(each.down_bps) for each in bandwidths]
+        self.down = [FifoQueue(bandwidth.down_bps) for bandwidth in bandwidths]
         """Download of each host."""
         self._special_links = {(link.src, link.dst): link for link in conditions.roads}
         self._outboxes: dict[int, Outbox] = {}
@@ -190,12 +190,13 @@ class LimitedNetwork(Network):
 
     def transmit(self, channel: Channel, event: Event, now: Micros) -> None:
         """Send an event over the sender's upload, after everything else that waits for it."""
-        outbox, up = self._outbox(channel), self.up[channel.src]
+        outbox = self._outbox(channel)
+        up = self.up[channel.src]
         transmission = Transmission(channel, event, self._size(event))
         outbox.bytes += transmission.size
         urgent = isinstance(event, Delivery) and isinstance(event.message, Ping | Pong)
         if urgent:  # it overtakes the waiting messages, as in `Link.post`
-            departed = sum(each.departs is not None for each in outbox.unsent)
+            departed = sum(frame.departs is not None for frame in outbox.unsent)
             outbox.unsent.insert(departed, transmission)
         else:
             outbox.unsent.append(transmission)
@@ -225,7 +226,8 @@ class LimitedNetwork(Network):
 
     def _depart(self, transmission: Transmission, now: Micros) -> None:
         """Begin to send over the sender's upload. From now on the arrival is known."""
-        channel, size = transmission.channel, transmission.size
+        channel = transmission.channel
+        size = transmission.size
         outbox = self._outbox(channel)
         _, sent = self.up[channel.src].carry(now, now, size)
         start, sent = outbox.limit.carry(now, sent, size)
@@ -237,8 +239,10 @@ class LimitedNetwork(Network):
         outbox.last_departure = max(outbox.last_departure, last - latency_us - duration_us)
         channel.busy_until = last
         channel.sequence += 1
-        transmission.sequence, transmission.departs = channel.sequence, outbox.last_departure
-        transmission.first, transmission.last = last - duration_us, last
+        transmission.sequence = channel.sequence
+        transmission.departs = outbox.last_departure
+        transmission.first = last - duration_us
+        transmission.last = last
         reach = Callback(partial(self._reach_receiver, transmission))
         kind = _AT_RECEIVER + transmission.event.KIND
         self._push((last, channel.dst, channel.src, channel.sequence, kind, reach))
@@ -256,7 +260,8 @@ class LimitedNetwork(Network):
         if transmission.withdrawn:
             return
         channel = transmission.channel
-        now, outbox = transmission.last, self._outbox(channel)
+        now = transmission.last
+        outbox = self._outbox(channel)
         download = self.down[channel.dst]
         begin, end = download.carry(transmission.first, now, transmission.size)
         if begin > now:
@@ -283,7 +288,8 @@ class LimitedNetwork(Network):
         outbox = self._outboxes.get(id(channel))
         if outbox is None:
             pair = (channel.src, channel.dst)
-            special, usual = self._special_links.get(pair), self._conditions
+            special = self._special_links.get(pair)
+            usual = self._conditions
             link_bps = usual.link_bps if special is None else special.bps
             # TCP's acknowledgements come no faster than the receiver's download takes data, so a
             # single sender never sends faster than that.
@@ -332,7 +338,7 @@ class LimitedNetwork(Network):
         if not channel.blocks:
             withdrawn = self._withdraw(channel)
             channel.waiting.extend(transmission.event for transmission in withdrawn)
-            self._outbox(channel).bytes += sum(each.size for each in withdrawn)
+            self._outbox(channel).bytes += sum(frame.size for frame in withdrawn)
         super().block(channel)
 
     def unblock(self, channel: Channel, now: Micros) -> None:
@@ -375,7 +381,8 @@ class LimitedNetwork(Network):
 
     def _withdraw(self, channel: Channel) -> list[Transmission]:
         """Remove everything that has not left from the outbox."""
-        now, outbox = self._clock(), self._outbox(channel)
+        now = self._clock()
+        outbox = self._outbox(channel)
         outbox.remove_sent(now)
         withdrawn = list(outbox.unsent)
         outbox.unsent.clear()
@@ -386,6 +393,7 @@ class LimitedNetwork(Network):
                 self.up[channel.src].bytes -= transmission.size
         if withdrawn and withdrawn[0].departs is not None:
             # A transmission that was only delayed on the link releases the time it reserved there.
-            outbox.last_departure, channel.busy_until = now, outbox.last_arrival
+            outbox.last_departure = now
+            channel.busy_until = outbox.last_arrival
             outbox.limit.free_at = min(outbox.limit.free_at, withdrawn[0].departs)
         return withdrawn

@@ -70,8 +70,10 @@ class Flooder:
 
     def burst(self, queries: int) -> None:
         """Send this many queries to everyone at once, over all links."""
-        world, host = self._world, self._world.hosts[self._index]
-        crypto, budget_ms = world.node_crypto[self._index], FLOOD_BUDGET_US // MILLISECOND
+        world = self._world
+        host = self._world.hosts[self._index]
+        crypto = world.node_crypto[self._index]
+        budget_ms = FLOOD_BUDGET_US // MILLISECOND
         for _ in range(queries):
             self._count += 1
             public, _ = crypto.reply_keys()
@@ -279,12 +281,14 @@ class LyingMember:
         packed = self._bodies.get((dst, part.token))
         if packed is None:
             return [part]
-        body, victim = ask_body_of(packed), self._member()
+        body = ask_body_of(packed)
+        victim = self._member()
         status = STATUSES[self._draws.below("status", len(STATUSES))]
         rows = (self._false_row,) if status is Status.ANSWERED else ()
         bare = pack(Rows(rows))
         skew_us = body.budget_ms << 20 if status is Status.SKEWED else 0
-        digest, now = Digest(hashlib.sha256(bare).digest()), body.sent_at_us
+        digest = Digest(hashlib.sha256(bare).digest())
+        now = body.sent_at_us
         done = pack(Done(query_id_of(packed), victim, status, 1, len(rows), digest, now, skew_us))
         answer = pack(Answer(done, self._crypto.sign(DONE_CONTEXT, done), bare))
         forged = [self._crypto.seal(body.reply_key, piece) for piece in cut(victim, answer)]
@@ -298,7 +302,7 @@ class LyingMember:
         key = ask_body_of(body).reply_key
         pieces = [pack(Piece(host.node, 0, 3, b"scattered")) for host in self._world.hosts]
         sealed = [self._crypto.seal(key, len(p).to_bytes(4, "big") + p) for p in pieces]
-        return [*(Part(part.token, each) for each in sealed), part]
+        return [*(Part(part.token, piece) for piece in sealed), part]
 
     def _flood_parts(self, dst: int, part: Part) -> list[Message]:
         return [part, *([Part(part.token, bytes(SIZES[-1]))] * FLOOD_PARTS)]

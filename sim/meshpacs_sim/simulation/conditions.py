@@ -83,7 +83,7 @@ class Conditions(Bounded):
         super().__post_init__()
         if any(not 0 <= number < len(self.lines) for number in self.line_of):
             raise ValueError(f"line_of: lines has the entries 0 to {len(self.lines) - 1}")
-        if self.lines and not any(each.share for each in self.lines):
+        if self.lines and not any(line.share for line in self.lines):
             raise ValueError("lines: no entry has a share")
 
     def dial_only(self, seed: int, size: int) -> frozenset[int]:
@@ -103,7 +103,7 @@ class Conditions(Bounded):
             return [self.lines[number] for number in self.line_of]
         if not self.lines:
             return [Bandwidth()] * size
-        shares = list(accumulate(each.share for each in self.lines))
+        shares = list(accumulate(line.share for line in self.lines))
         return [
             self.lines[rank_of(shares, draw(seed, host, _BANDWIDTH, 0))] for host in range(size)
         ]

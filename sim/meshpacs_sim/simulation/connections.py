@@ -107,7 +107,8 @@ class Connections:
 
     def connect_requested(self, host: Host, src: int, attempt: int) -> None:
         """Handle the request of `src` for a control link. This host may be down or frozen."""
-        world, caller = self._world, self._world.hosts[src]
+        world = self._world
+        caller = self._world.hosts[src]
         if host.powered_off or host.frozen or not world.network.reachable(host.index, src):
             return
         relay = self._relayed_calls.pop(attempt, None)
@@ -225,7 +226,8 @@ class Connections:
 
     def transmit(self, host: Host, dst: int, message: Message) -> None:
         """Send a message on the control link. Without a link it is dropped."""
-        world, serial = self._world, host.links.get(dst, UNLINKED)
+        world = self._world
+        serial = host.links.get(dst, UNLINKED)
         if host.dropped_parts:
             message = self._report_dropped_parts(host, dst, message)
         for sent in world.on_sent:

@@ -103,7 +103,8 @@ def popularity(size: int, exponent_percent: int) -> tuple[int, ...]:
     Weights are rounded down to multiples of 2^-40, but are never less than one of them.
     """
     shared = gcd(exponent_percent, 100)
-    above, below = exponent_percent // shared, 100 // shared
+    above = exponent_percent // shared
+    below = 100 // shared
     return tuple(accumulate(_power(rank, above, below) for rank in range(1, size + 1)))
 
 
@@ -116,7 +117,8 @@ def _power(rank: int, above: int, below: int) -> int:
     """2^40 rank^(-above / below), rounded down: estimated with floats, corrected with integers."""
     weight = int(rank ** (-above / below) * _WEIGHT_SCALE)
     # It is not too large if weight^below rank^above <= 2^(40 below).
-    base, most = rank**above, _WEIGHT_SCALE**below
+    base = rank**above
+    most = _WEIGHT_SCALE**below
     while weight**below * base > most:
         weight -= 1
     while (weight + 1) ** below * base <= most:
@@ -184,7 +186,8 @@ class Durations:
         step = bisect_right(table.cumulative, target)
         start = table.cumulative[step - 1] if step else 0
         low, high = table.edges[step], table.edges[step + 1]
-        share, whole = target - start, table.cumulative[step] - start
+        share = target - start
+        whole = table.cumulative[step] - start
         drawn = isqrt(low * low + (high * high - low * low) * share // whole)
         return max(1, self._scaled(drawn, mean_us) * more >> 64)
 
@@ -219,10 +222,12 @@ class DurationTable:
         from the lower edge to the upper one.
         """
         places = 64 - SLOT_BITS
-        slot, between = bits >> places, bits & ((1 << places) - 1)
+        slot = bits >> places
+        between = bits & ((1 << places) - 1)
         if slot == SLOTS - 1:
             places -= SLOT_BITS
-            slot, between = slot + (between >> places), between & ((1 << places) - 1)
+            slot = slot + (between >> places)
+            between = between & ((1 << places) - 1)
         return self.edges[slot], self.edges[slot + 1], between, places
 
 
@@ -230,9 +235,11 @@ class DurationTable:
 def duration_table(kind: Kind, shape: float) -> DurationTable:
     """The table of one kind and shape. Cached, because it takes half a second."""
     with localcontext(_DURATION_DIGITS):
-        quantile, power = _QUANTILES[kind], Decimal(shape)
+        quantile = _QUANTILES[kind]
+        power = Decimal(shape)
         # -ln(1 - u), where u is the probability of a shorter duration.
-        wide, narrow = Decimal(SLOTS).ln(), Decimal(SLOTS * SLOTS).ln()
+        wide = Decimal(SLOTS).ln()
+        narrow = Decimal(SLOTS * SLOTS).ln()
         logs = [wide - Decimal(SLOTS - slot).ln() for slot in range(SLOTS - 1)]
         logs += [narrow - Decimal(SLOTS - slot).ln() for slot in range(SLOTS)]
         logs += [narrow + Decimal(2).ln()]

@@ -35,7 +35,9 @@ def crash(world: World, index: int, *, power_cut: bool = False) -> None:
     host = world.hosts[index]
     world.notify("fault", f"crash {index} power_cut={power_cut}")
     world.notify("crashed", index)
-    host.engine, host.frozen, host.powered_off = None, False, power_cut
+    host.engine = None
+    host.frozen = False
+    host.powered_off = power_cut
     host.dropped_parts.clear()
     world.network.node_crashed(index)
     for peer, serial in host.links.items():
@@ -87,7 +89,9 @@ def lose_disk(world: World, index: int) -> None:
     """
     host = world.hosts[index]
     world.notify("fault", f"lose_disk {index}")
-    host.stored_boot, host.saved_boots, host.saved_roster = 0, {}, []
+    host.stored_boot = 0
+    host.saved_boots = {}
+    host.saved_roster = []
     host.archive = FixedArchive()
 
 
@@ -97,7 +101,8 @@ def lose_disk(world: World, index: int) -> None:
 def start_lying(world: World, index: int, message_filter: MessageFilter) -> None:
     """Make a member malicious: from now on, a filter changes the messages that it sends."""
     world.notify("fault", f"start_lying {index}")
-    world.hosts[index].message_filter, world.hosts[index].malicious = message_filter, True
+    world.hosts[index].message_filter = message_filter
+    world.hosts[index].malicious = True
 
 
 def stop_lying(world: World, index: int) -> None:
@@ -196,6 +201,7 @@ def set_clock(world: World, index: int, offset_us: Micros) -> None:
     """Set a wall clock to this much ahead of true time. Monotonic time does not change."""
     world.notify("fault", f"set_clock {index} {offset_us}")
     host = world.hosts[index]
-    host.wall_offset_us, host.clock_set_at = offset_us, world.now
+    host.wall_offset_us = offset_us
+    host.clock_set_at = world.now
     if host.engine is not None:
         host.engine.clock(EPOCH_US + offset_us)

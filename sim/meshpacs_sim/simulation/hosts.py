@@ -200,7 +200,8 @@ class FakeCrypto:
         """The plain text; None if the key is wrong or a byte was changed."""
         if len(sealed) < EPHEMERAL_BYTES + TAG_BYTES or _public(private) != public:
             return None
-        head, plain = sealed[:EPHEMERAL_BYTES], sealed[EPHEMERAL_BYTES:-TAG_BYTES]
+        head = sealed[:EPHEMERAL_BYTES]
+        plain = sealed[EPHEMERAL_BYTES:-TAG_BYTES]
         if head != public[::-1] or sealed[-TAG_BYTES:] != _tag(public, plain):
             return None
         return plain

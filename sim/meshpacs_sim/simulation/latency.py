@@ -281,7 +281,7 @@ def _without_titles(lines: Iterator[Row]) -> Iterator[Row]:
             continue
         named = len(cells) == len(names) > 2 and cells[0] == names[1]
         yield number, cells[named:]
-        yield from ((each, more[named:]) for each, more in lines)
+        yield from ((number, more[named:]) for number, more in lines)
 
 
 def _is_title(cells: list[str]) -> bool:
@@ -289,8 +289,8 @@ def _is_title(cells: list[str]) -> bool:
     if any(cell[:1].isdigit() or cell[:1] == "-" for cell in cells):
         columns = range(len(cells))
         return not cells[0] and cells[1:] in (
-            [str(each) for each in columns[:-1]],
-            [str(each) for each in columns[1:]],
+            [str(column) for column in columns[:-1]],
+            [str(column) for column in columns[1:]],
         )
     return any(cell.lower() not in NOT_MEASURED for cell in cells)
 
@@ -356,11 +356,13 @@ class _Reader:
                 raise self._wrong(
                     number, f"has {len(words)} words", "A line is: host, host, round trip."
                 )
-            here, there = self._name(number, words[0]), self._name(number, words[1])
+            here = self._name(number, words[0])
+            there = self._name(number, words[1])
             found.append((here, there, self._micros(number, words[2])))
             names[here] = names[there] = None
             self._check_size(len(names), number)
-        size, index = len(names), {name: at for at, name in enumerate(sorted(names))}
+        size = len(names)
+        index = {name: at for at, name in enumerate(sorted(names))}
         flat = array.array("i", bytes(4 * size * size))
         for here, there, rtt_us in found:
             flat[index[here] * size + index[there]] = rtt_us
@@ -406,7 +408,8 @@ def _completed(file: str, size: int, flat: "array.array[int]") -> RoundTrips:
     for here in range(size):
         flat[here * size + here] = 0
         for there in range(here):
-            one, other = flat[here * size + there], flat[there * size + here]
+            one = flat[here * size + there]
+            other = flat[there * size + here]
             if one and other:
                 continue
             if not one and not other:

@@ -151,7 +151,8 @@ class MessageCounter(Observer):
 
     def arrived(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
         if type(message) is Ask:
-            query_id, body = query_id_of(message.body), ask_body_of(message.body)
+            query_id = query_id_of(message.body)
+            body = ask_body_of(message.body)
             cost = self.of(query_id)
             times = cost.reached[dst] = cost.reached.get(dst, 0) + 1
             if times > 1 or body.origin == self._nodes[dst]:

@@ -19,7 +19,9 @@ class ProgressLimit:
     __slots__ = ("_causes", "_left", "_limit", "_remedy", "_until_us")
 
     def __init__(self, limit: int, remedy: str) -> None:
-        self._limit, self._left, self._remedy = limit, limit, remedy
+        self._limit = limit
+        self._left = limit
+        self._remedy = remedy
         self._causes: dict[str, int] = {}
         self._until_us: Micros | None = None
 
@@ -30,7 +32,8 @@ class ProgressLimit:
             NoProgress: the limit is exceeded; the error names the most frequent cause.
         """
         if self._until_us is None or now >= self._until_us:
-            self._until_us, self._left = now + SECOND, self._limit
+            self._until_us = now + SECOND
+            self._left = self._limit
             self._causes.clear()
         self._causes[cause] = self._causes.get(cause, 0) + 1
         self._left -= 1

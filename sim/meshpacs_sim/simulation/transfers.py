@@ -17,8 +17,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 
-FETCH, PREFETCH, COPY, MOVE = 0, 0.5, 1, 100
-"""Ranks of transfers. Further copies have the ranks 2, 3 and so on; moves come last."""
+# Ranks of transfers. Further copies have the ranks 2, 3 and so on; moves come last.
+FETCH = 0
+PREFETCH = 0.5
+COPY = 1
+MOVE = 100
 
 RELAY_MBIT = 20
 """Speed of all transfers together that one site relays: the default of `relay.limits`."""
@@ -133,8 +136,10 @@ class TransferModel:
         self.minute = max(self.minute, minute)
 
     def _run_minute(self, minute: int) -> None:
-        online, hour = self._online(minute), minute // 60
-        up, down = [], []
+        online = self._online(minute)
+        hour = minute // 60
+        up = []
+        down = []
         for site, (upload, download) in enumerate(self._speeds):
             sent, received = self._standing(site, hour)
             up.append(max(0, upload - sent // 60))
@@ -169,7 +174,8 @@ class TransferModel:
 
     def _send(self, transfer: Transfer, minute: int, up: list[int], down: list[int]) -> bool:
         """Send as much of a transfer as the bandwidths allow. Returns whether it has ended."""
-        src, dst = transfer.src, transfer.dst
+        src = transfer.src
+        dst = transfer.dst
         size = min(transfer.left, up[src], down[dst])
         if not self._reachable & (1 << src | 1 << dst):
             size = self._relay(size, minute, up, down)

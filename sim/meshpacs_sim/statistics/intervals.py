@@ -70,7 +70,8 @@ def mean_of(values: Numbers, confidence: float = CONFIDENCE) -> Estimate:
     One observation says nothing about its spread, so its interval is not bounded.
     """
     array = floats(values)
-    n, mean = len(array), float(array.mean())
+    n = len(array)
+    mean = float(array.mean())
     if n == 1:
         return Estimate(mean, -inf, inf, 1)
     half = student(n - 1, confidence) * float(array.std(ddof=1)) / sqrt(n)
@@ -105,7 +106,8 @@ def proportion_of(
     """
     if n < 1 or not 0 <= hits <= n:
         raise ValueError(f"{hits} hits in {n} trials are impossible")
-    p, tries = hits / n, n / max(1.0, inflation)
+    p = hits / n
+    tries = n / max(1.0, inflation)
     z2 = NormalDist().inv_cdf((1 + confidence) / 2) ** 2
     middle = (p + z2 / (2 * tries)) / (1 + z2 / tries)
     half = sqrt(z2) * sqrt(p * (1 - p) / tries + z2 / (4 * tries * tries)) / (1 + z2 / tries)
@@ -134,7 +136,8 @@ def quantile_of(
     from scipy.special import bdtr
 
     array = np.sort(floats(values))
-    n, tail = len(array), (1 - confidence) / 2
+    n = len(array)
+    tail = (1 - confidence) / 2
     worth = max(1, int(n / max(1.0, inflation)))
     # The true quantile lies below the k-th smallest of independent observations with the
     # probability that at most k - 1 of them lie below the quantile.
@@ -160,7 +163,8 @@ def gini_of(shares: Numbers) -> float:
         ValueError: there is no share, or one is negative.
     """
     rising = _rising(shares)
-    n, total = len(rising), float(rising.sum())
+    n = len(rising)
+    total = float(rising.sum())
     if total == 0:
         return 0.0
     ranks = 2 * np.arange(1, n + 1, dtype=np.float64) - n - 1

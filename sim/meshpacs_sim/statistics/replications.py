@@ -96,7 +96,8 @@ def variance_inflation(
     multiplied by the square of Student's factor over the normal one, because few runs estimate it
     badly (Korn & Graubard 1998, Survey Methodology 24:193).
     """
-    total, count = sum(tries), len(tries)
+    total = sum(tries)
+    count = len(tries)
     share = sum(hits) / total
     if share in {0.0, 1.0} or count < 2:
         return 1.0

@@ -101,7 +101,8 @@ def _build_tree(arrays: SceneArrays, online: Bools) -> tuple[Int64s, Int64s]:
     floods = Floods(
         flooded, new_counts(flooded), resend=False, acknowledged=False, answers=NO_ANSWERS
     )
-    parents, components = np.full(size, NOBODY, np.int64), np.arange(size)
+    parents = np.full(size, NOBODY, np.int64)
+    components = np.arange(size)
     # numba returns an int, and takes an int for signed, where half of these numbers do not fit.
     bits = np.uint64(draw(arrays.seed, np.uint64(0), _ROOT, np.uint64(0)))
     first = int(below(bits, size))
@@ -118,7 +119,8 @@ def _build_tree(arrays: SceneArrays, online: Bools) -> tuple[Int64s, Int64s]:
 @compiled
 def _add_to_tree(waves: Int64s, up: Bools, parents: Int64s, components: Int64s) -> None:
     for wave in range(1, len(waves)):
-        node, parent = waves[wave, NODE], waves[waves[wave, PARENT], NODE]
+        node = waves[wave, NODE]
+        parent = waves[waves[wave, PARENT], NODE]
         parents[node] = parent
         if up[node] and up[parent]:
             components[node] = components[parent]
@@ -137,8 +139,8 @@ def _broadcasts(
         count = _broadcast(arrays, counts, search, parents, components, graft_us, nodes, reached)
         counts.reached[search] = count - 1
         counts.duplicates[search] = counts.kinds[search, ASK] - (count - 1)
-        for each in range(1, count):
-            node = reached[each]
+        for at in range(1, count):
+            node = reached[at]
             if holds[node] == search:
                 when = nodes[node, _WHEN] + nodes[node, _BACK]
                 record_found(arrays, counts, search, node, nodes[node, _DEPTH], when)
@@ -162,14 +164,19 @@ def _broadcast(
     origin = np.int64(arrays.origins[search])
     # A heap of events: time, node, sender, number, kind, hops.
     queue: list[tuple[Word, ...]] = [(0, origin, NOBODY, 0, _ASKED, 0)]
-    created, count, turn = 0, 0, arrays.numbers[search]
+    created = 0
+    count = 0
+    turn = arrays.numbers[search]
     while queue:
         now, node, sender, _, what, hops = heappop(queue)
         got = nodes[node, _ASKED_IN] == search
         created += 1
         if what == _ASKED and not got:
-            nodes[node, _ASKED_IN], nodes[node, _FROM], nodes[node, _DEPTH] = search, sender, hops
-            nodes[node, _WHEN], nodes[node, _BACK] = now, 0
+            nodes[node, _ASKED_IN] = search
+            nodes[node, _FROM] = sender
+            nodes[node, _DEPTH] = hops
+            nodes[node, _WHEN] = now
+            nodes[node, _BACK] = 0
             if count:
                 back = one_way_us(arrays, turn + hops, node, sender)
                 nodes[node, _BACK] = nodes[sender, _BACK] + back

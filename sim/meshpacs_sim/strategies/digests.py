@@ -84,7 +84,8 @@ class Digests(CompiledStrategy):
 
     def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
         """For each search flood with the TTL, then ask the nodes that were named."""
-        false_positive, stale = probability(self.false_positives), probability(self.stale)
+        false_positive = probability(self.false_positives)
+        stale = probability(self.stale)
         floods = Floods(arrays, counts, resend=True, acknowledged=False, answers=NO_ANSWERS)
         seen, near = nearby_buffers(len(arrays.up))
         asked = np.full((len(arrays.up), 2), -1, np.int64)
@@ -103,12 +104,14 @@ class Digests(CompiledStrategy):
 
         Direct neighbours notice by themselves that a node has left; nodes further away are told.
         """
-        overlay, copies = scene.overlay, scene.copies
+        overlay = scene.overlay
+        copies = scene.copies
         pairs, knowers = _count_knowers(
             overlay.starts, overlay.ends, scene.up, copies.starts, copies.holders, self.radius
         )
         alive = max(1, int(np.count_nonzero(scene.up)))
-        news, given = changes * pairs // alive, 2 * joins * pairs // alive
+        news = changes * pairs // alive
+        given = 2 * joins * pairs // alive
         gone = leaves * pairs // alive if self.radius > 1 else 0
         sent_bytes = (
             news * (ENVELOPE_BYTES + KEY_BYTES)
@@ -146,22 +149,25 @@ def _return_names(
 
     The nodes that the flood reached name the owners, and the origin then asks them directly.
     """
-    origin, content = np.int64(arrays.origins[search]), np.int64(arrays.contents[search])
+    origin = np.int64(arrays.origins[search])
+    content = np.int64(arrays.contents[search])
     centres = np.int64(0)
     for wave in range(count):
         if wave == 0 or waves[wave, NEW]:
             node = waves[wave, NODE]
-            asked[node, 0], asked[node, 1] = search, wave
+            asked[node, 0] = search
+            asked[node, 1] = wave
             near[centres, NEAR_NODE] = node
             centres += 1
-    first, last = arrays.copy_starts[content], arrays.copy_starts[content + 1]
+    first = arrays.copy_starts[content]
+    last = arrays.copy_starts[content + 1]
     wrong_count = 0
     if false_positive:
         near_count = nodes_within(
             arrays.starts, arrays.ends, arrays.up, centres, radius, seen, near
         )
-        for each in range(near_count):
-            node = near[each, NEAR_NODE]
+        for row in range(near_count):
+            node = near[row, NEAR_NODE]
             bits = draw(arrays.seed, np.uint64(node), _FALSE_POSITIVE, np.uint64(content))
             at = first + np.searchsorted(arrays.holders[first:last], node)
             holds = at < last and arrays.holders[at] == node
@@ -169,9 +175,9 @@ def _return_names(
                 wrong[wrong_count] = node
                 wrong_count += 1
     names = np.zeros(count, np.int64)
-    for each in range(last - first + wrong_count):
-        holds = each < last - first
-        node = np.int64(arrays.holders[first + each]) if holds else wrong[each - last + first]
+    for number in range(last - first + wrong_count):
+        holds = number < last - first
+        node = np.int64(arrays.holders[first + number]) if holds else wrong[number - last + first]
         if node != origin and is_listed(arrays, node, content, stale):
             near[0, NEAR_NODE] = node
             near_count = nodes_within(
@@ -203,16 +209,17 @@ def _name_node(
     All nodes near it that received the query name it to the origin.
     """
     best_us = best_hops = np.int64(-1)
-    for each in range(len(near)):
-        place = near[each, NEAR_NODE]
+    for row in range(len(near)):
+        place = near[row, NEAR_NODE]
         if asked[place, 0] != search or not arrays.up[place] or (place == node and not holds):
             continue
         wave = asked[place, 1]
         names[wave] += 1
         when = waves[wave, OPENED] - started + waves[wave, BACK]
-        hops = waves[wave, DEPTH] + near[each, NEAR_HOPS]
+        hops = waves[wave, DEPTH] + near[row, NEAR_HOPS]
         if best_us < 0 or when < best_us or (when == best_us and hops < best_hops):
-            best_us, best_hops = when, hops
+            best_us = when
+            best_hops = hops
     if best_us < 0:
         return
     if holds:
@@ -224,7 +231,8 @@ def _name_node(
     counts.kinds[search, ASK] += 1
     if arrays.up[node]:
         counts.load[node] += 1
-        counts.reached[search] += asked[node, 0] != search
+        if asked[node, 0] != search:
+            counts.reached[search] += 1
         count_message(counts, search, PART if holds else CLOSED, arrays.origins[search])
 
 
@@ -247,13 +255,15 @@ def _count_knowers(
     for node in range(len(up)):
         if up[node]:
             near[0, NEAR_NODE] = node
-            for each in range(nodes_within(starts, ends, up, np.int64(1), radius, seen, near)):
-                pairs += each > 0 and up[near[each, NEAR_NODE]]
+            for row in range(nodes_within(starts, ends, up, np.int64(1), radius, seen, near)):
+                if row > 0 and up[near[row, NEAR_NODE]]:
+                    pairs += 1
     for content in range(len(copy_starts) - 1):
         centres = np.int64(0)
         for at in range(copy_starts[content], copy_starts[content + 1]):
             near[centres, NEAR_NODE] = holders[at]
             centres += 1
-        for each in range(nodes_within(starts, ends, up, centres, radius, seen, near)):
-            knowers += each >= centres and up[near[each, NEAR_NODE]]
+        for row in range(nodes_within(starts, ends, up, centres, radius, seen, near)):
+            if row >= centres and up[near[row, NEAR_NODE]]:
+                knowers += 1
     return pairs, knowers

@@ -210,21 +210,29 @@ def _flood(
     """
     # A heap of the copies under way: arrival, receiver, sender, and the sender's wave.
     queue = [(clock, np.int64(arrays.origins[search]), np.int64(-1), -1)]
-    wave, last, turn = -1, clock, arrays.numbers[search]
+    wave = -1
+    last = clock
+    turn = arrays.numbers[search]
     while queue:
         opened, node, sender, parent = heappop(queue)
         hops = waves[parent, DEPTH] + 1 if parent >= 0 else 0
         is_new = nodes[node, _ASKED] != number
         if not (is_new or (resend and ttl - hops > nodes[node, _BEST])):
             continue
-        nodes[node, _ASKED], nodes[node, _BEST] = number, ttl - hops
+        nodes[node, _ASKED] = number
+        nodes[node, _BEST] = ttl - hops
         wave += 1
         if wave == len(waves):
             waves = np.concatenate((waves, np.empty_like(waves)))
         back = waves[parent, BACK] + one_way_us(arrays, turn + hops, node, sender) if wave else 0
-        waves[wave, NODE], waves[wave, OPENED], waves[wave, DEPTH] = node, opened, hops
-        waves[wave, PARENT], waves[wave, BACK], waves[wave, NEW] = parent, back, is_new and wave > 0
-        waves[wave, _CLOSES], waves[wave, _ANSWERS] = opened, 0
+        waves[wave, NODE] = node
+        waves[wave, OPENED] = opened
+        waves[wave, DEPTH] = hops
+        waves[wave, PARENT] = parent
+        waves[wave, BACK] = back
+        waves[wave, NEW] = is_new and wave > 0
+        waves[wave, _CLOSES] = opened
+        waves[wave, _ANSWERS] = 0
         ttl_left = ttl - hops - 1
         for slot in range(arrays.starts[node], arrays.starts[node + 1] if ttl_left >= 0 else 0):
             end = np.int64(arrays.ends[slot])
@@ -248,7 +256,8 @@ def _flood(
                 if sooner and (not resend or ttl_left <= nodes[end, _DUE_TTL]):
                     continue
             nodes[end, _DUE], nodes[end, _DUE_AT] = number, arrives
-            nodes[end, _DUE_TTL], nodes[end, _DUE_SRC] = ttl_left, node
+            nodes[end, _DUE_TTL] = ttl_left
+            nodes[end, _DUE_SRC] = node
             heappush(queue, (arrives, end, node, wave))
     return waves, wave + 1, last
 
@@ -270,11 +279,13 @@ def _return_answers(
         nodes[holder, _HOLDS] = number
     asked = 0
     for wave in range(len(waves) - 1, 0, -1):
-        node, parent = waves[wave, NODE], waves[wave, PARENT]
+        node = waves[wave, NODE]
+        parent = waves[wave, PARENT]
         if waves[wave, NEW]:
             asked += 1
             holds = answers != NO_ANSWERS and nodes[node, _HOLDS] == number
-            waves[wave, _ANSWERS] += holds or answers == ALL_ANSWER
+            if holds or answers == ALL_ANSWER:
+                waves[wave, _ANSWERS] += 1
             if holds:
                 when = waves[wave, OPENED] + waves[wave, BACK] - started
                 record_found(arrays, counts, search, node, waves[wave, DEPTH], when)

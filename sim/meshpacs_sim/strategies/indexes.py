@@ -64,7 +64,9 @@ TimeOut = Annotated[int, Meta(ge=0, le=60_000_000)]
 SEPARATE = -1
 """Means that the server is a separate host, which is not one of the nodes and is never offline."""
 
-_NODE, _KEY, _UNAWARE = purpose("ring/node"), purpose("ring/key"), purpose("ring/unaware")
+_NODE = purpose("ring/node")
+_KEY = purpose("ring/key")
+_UNAWARE = purpose("ring/unaware")
 
 _ONE = np.uint64(1)
 _LONGEST = 63
@@ -94,7 +96,8 @@ class CentralIndex(CompiledStrategy):
         """A member that joins sends one message with all that it holds; one that leaves
         disconnects.
         """
-        copies, nodes = len(scene.copies.holders), scene.overlay.size
+        copies = len(scene.copies.holders)
+        nodes = scene.overlay.size
         entries = changes + joins * copies // nodes
         messages = joins + changes
         server_tells = np.ones(scene.copies.contents, np.bool_)
@@ -160,8 +163,8 @@ def successor(ring: Ring, place: np.uint64) -> Word:
 def has_entries(all_nodes: Ring, key: np.uint64, server: Word, replicas: Word) -> bool:
     """Whether a node is one of those at which a key's entries were first published."""
     first = successor(all_nodes, key)
-    for each in range(min(replicas, len(all_nodes.nodes))):
-        if all_nodes.nodes[(first + each) % len(all_nodes.nodes)] == server:
+    for step in range(min(replicas, len(all_nodes.nodes))):
+        if all_nodes.nodes[(first + step) % len(all_nodes.nodes)] == server:
             return True
     return False
 
@@ -182,7 +185,9 @@ def return_entries(
     A node at which the entries were first published has all of them. Any other node has only the
     entries that online holders have published again.
     """
-    origin, content, names = arrays.origins[search], arrays.contents[search], 0
+    origin = arrays.origins[search]
+    content = arrays.contents[search]
+    names = 0
     for holder in holders_of(arrays, content):
         if original:
             named = is_listed(arrays, holder, content, stale)
@@ -250,13 +255,14 @@ def _one_hop_lookups(
     for search in range(len(arrays.origins)):
         origin = np.int64(arrays.origins[search])
         key = content_key(arrays.seed, arrays.contents[search])
-        first, waited_us = successor(all_nodes, key), np.int64(0)
+        first = successor(all_nodes, key)
+        waited_us = np.int64(0)
         server = origin
-        for each in range(len(all_nodes.nodes)):
-            server = all_nodes.nodes[(first + each) % len(all_nodes.nodes)]
+        for step in range(len(all_nodes.nodes)):
+            server = all_nodes.nodes[(first + step) % len(all_nodes.nodes)]
             if arrays.up[server]:
                 break
-            bits = draw(arrays.seed, np.uint64(arrays.numbers[search]), _UNAWARE, np.uint64(each))
+            bits = draw(arrays.seed, np.uint64(arrays.numbers[search]), _UNAWARE, np.uint64(step))
             if happens(bits, unaware):
                 counts.kinds[search, ASK] += 1
                 waited_us += time_out_us
@@ -302,7 +308,8 @@ class LogDht(OneHopDht):
         """
         rounds = max(1, int(np.count_nonzero(scene.up)) - 1).bit_length()
         events = joins + leaves
-        repairs, moving = events * rounds * rounds, events * self.replicas
+        repairs = events * rounds * rounds
+        moving = events * self.replicas
         publishing = changes * (max(1, rounds // 2) + self.replicas - 1)
         entries = entries_moved(scene, events, self.replicas) + publishing
         sent_bytes = (
@@ -328,8 +335,11 @@ def _route_lookups(
     for search in range(len(arrays.origins)):
         origin = np.int64(arrays.origins[search])
         key = content_key(arrays.seed, arrays.contents[search])
-        goal, at = successor(online, key), ring_index[origin]
-        now, hops, node = np.int64(0), 0, origin
+        goal = successor(online, key)
+        at = ring_index[origin]
+        now = np.int64(0)
+        hops = 0
+        node = origin
         while at != goal:
             at, place = next_hop(online, at, key)
             before = all_nodes.nodes[successor(all_nodes, place)]
@@ -384,7 +394,8 @@ def entries_moved(scene: Scene, events: int, replicas: int) -> int:
 
 def could_tell(scene: Scene, replicas: int) -> float:
     """The mean number of nodes that keep a content's entries without holding the content."""
-    copies, nodes = scene.copies, scene.overlay.size
+    copies = scene.copies
+    nodes = scene.overlay.size
     if not copies.contents:
         return 0.0
     keepers = entry_nodes(np.uint64(scene.seed % (1 << 64)), scene.up, copies.contents, replicas)

@@ -36,7 +36,8 @@ MAX_REPLICATION_CELLS = 1_000_000_000
 """Maximum of nodes times contents if a replication rule is used; each takes two bytes."""
 
 _HOLDER = purpose("placement/holder")
-_CONTENT, _ASKER = word(b"lab/earlier content"), word(b"lab/earlier asker")
+_CONTENT = word(b"lab/earlier content")
+_ASKER = word(b"lab/earlier asker")
 
 
 @dataclass(frozen=True)
@@ -59,7 +60,7 @@ class Placement(Parameters, Policy, ABC):
         self, node: NodeId, _hours: int, members: Mapping[NodeId, int]
     ) -> list[NodeId]:
         """Any member can get a copy."""
-        return [each for each in members if each != node]
+        return [member for member in members if member != node]
 
     def place(self, rates: npt.ArrayLike, nodes: int, seed: int) -> Copies:
         """Place copies of contents that are requested at these rates, in any unit.
@@ -166,7 +167,8 @@ def divide_budget(weights: Floats, budget: int, nodes: int) -> Int64s:
             f"{budget} copies cannot be divided among {contents} contents on {nodes} nodes: "
             "each has at least one copy, and at most one for each node"
         )
-    low, high = 0.0, (nodes + 1.0) / float(weights[weights > 0].min())
+    low = 0.0
+    high = (nodes + 1.0) / float(weights[weights > 0].min())
     while low < (middle := low + (high - low) / 2) < high:
         spent = int(_limited(weights * middle, nodes).sum())
         low, high = (middle, high) if spent <= budget else (low, middle)

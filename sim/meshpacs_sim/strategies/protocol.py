@@ -83,9 +83,12 @@ class Node:
     """A node as a protocol sees it, until it goes offline."""
 
     def __init__(self, world: World, number: int, experiment: Experiment) -> None:
-        self._world, self._host, self._experiment = world, world.hosts[number], experiment
+        self._world = world
+        self._host = world.hosts[number]
+        self._experiment = experiment
         self._engine = self._host.engine
-        self.number, self.mesh_size = number, len(world.hosts)
+        self.number = number
+        self.mesh_size = len(world.hosts)
         self.state = SimpleNamespace()
         self.random = Random(f"{world.seed}/{number}/{self._host.incarnation}")  # noqa: S311
 

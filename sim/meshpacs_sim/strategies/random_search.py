@@ -147,17 +147,19 @@ def _walk(
     node_of, steps_done, due = walkers[0], walkers[1], walkers[2]
     holds[origin] = NOBODY
     visited[origin] = search
-    for each in range(len(node_of)):
-        node_of[each], steps_done[each], due[each] = origin, 0, 0
-        if len(paths):
-            paths[each, 0] = origin
-    found_us, first, hops = np.int64(NEVER), np.int64(NOBODY), np.int64(0)
+    node_of[:] = origin
+    steps_done[:] = 0
+    due[:] = 0
+    if len(paths):
+        paths[:, 0] = origin
+    found_us = np.int64(NEVER)
+    first = np.int64(NOBODY)
+    hops = np.int64(0)
     while True:
-        walker = np.int64(0)
-        for each in range(1, len(due)):
-            if due[each] < due[walker]:
-                walker = np.int64(each)
-        now, node, step = due[walker], node_of[walker], steps_done[walker]
+        walker = np.argmin(due)
+        now = due[walker]
+        node = node_of[walker]
+        step = steps_done[walker]
         if now == NEVER:
             return first, hops
         due[walker] = NEVER
@@ -174,21 +176,33 @@ def _walk(
             continue
         count_message(counts, search, ASK, end)
         now += one_way_us(arrays, arrays.numbers[search] + step, node, end)
-        node_of[walker], steps_done[walker], due[walker] = end, step + 1, now
+        node_of[walker] = end
+        steps_done[walker] = step + 1
+        due[walker] = now
         if len(paths):
             paths[walker, step + 1] = end
-        counts.duplicates[search] += visited[end] == search
-        counts.reached[search] += visited[end] != search
-        visited[end] = search
+        _count_visit(counts, search, visited, end)
         if holds[end] == search or holds[end] == -2 - search:
             count_message(counts, search, PART, origin)
             when = now + one_way_us(arrays, arrays.numbers[search] + step, end, origin)
             if when < found_us:
-                found_us, first, hops = when, walker, step + 1
+                found_us = when
+                first = walker
+                hops = step + 1
             if holds[end] == search:
                 record_found(arrays, counts, search, end, step + 1, when)
             holds[end] = -2 - search
             due[walker] = NEVER
+
+
+@compiled
+def _count_visit(counts: SearchCounts, search: Word, visited: Int32s, node: Word) -> None:
+    """Mark a node as visited, and count it as reached or, if it was visited before, a duplicate."""
+    if visited[node] == search:
+        counts.duplicates[search] += 1
+    else:
+        counts.reached[search] += 1
+    visited[node] = search
 
 
 @compiled
@@ -225,7 +239,7 @@ def _next_node(
     for slot in range(arrays.starts[node], arrays.starts[node + 1]):
         if arrays.up[arrays.ends[slot]]:
             online += 1
-            unused += len(used_links) > 0 and used_links[slot] != search
+            unused += 1 if len(used_links) > 0 and used_links[slot] != search else 0
     if not online:
         return -1
     choice = below(bits, unused or online)
@@ -271,7 +285,9 @@ def _probe(arrays: SceneArrays, counts: SearchCounts, probes: int, again: bool) 
         origin = np.int64(arrays.origins[search])
         for holder in holders_of(arrays, arrays.contents[search]):
             holds[holder] = search
-        now, count, draws_done = np.int64(0), 0, 0
+        now = np.int64(0)
+        count = 0
+        draws_done = 0
         while count < probes and (again or draws_done < len(members)):
             bits = draw(
                 arrays.seed, np.uint64(arrays.numbers[search]), _PROBE, np.uint64(draws_done)
@@ -292,9 +308,7 @@ def _probe(arrays: SceneArrays, counts: SearchCounts, probes: int, again: bool) 
             count_message(counts, search, PART if holds[member] == search else CLOSED, origin)
             now += one_way_us(arrays, arrays.numbers[search] + count, origin, member)
             now += one_way_us(arrays, arrays.numbers[search] + count, member, origin)
-            counts.duplicates[search] += asked[member] == search
-            counts.reached[search] += asked[member] != search
-            asked[member] = search
+            _count_visit(counts, search, asked, member)
             if holds[member] == search:
                 record_found(arrays, counts, search, member, count, now)
                 break

@@ -39,7 +39,8 @@ from meshpacs_sim.strategies.strategy import (
 MAX_RECORDED_STEPS = 100_000_000
 """Maximum recorded steps of all walkers of one search; four bytes each."""
 
-_CHOICE, _EVICTION = word(b"replication/choice"), word(b"replication/eviction")
+_CHOICE = word(b"replication/choice")
+_EVICTION = word(b"replication/eviction")
 
 
 @dataclass(frozen=True)
@@ -87,7 +88,7 @@ class Replication(Parameters, Policy, ABC):
         nodes = self.new_holders(search, seed, path, visited)
         with suppress(TypeError):
             nodes = [*map(index, nodes)]
-            if all(0 <= each < len(visited) for each in nodes):
+            if all(0 <= node < len(visited) for node in nodes):
                 return nodes
         raise wrong_result(self.new_holders, nodes, f"a list of nodes, 0 to {len(visited) - 1}")
 
@@ -156,7 +157,8 @@ class NodeStorage:
 
     def __init__(self, scene: Scene, room: int) -> None:
         """Begin with the scene's copies, and `room` empty slots at each node."""
-        copies, nodes = scene.copies, scene.overlay.size
+        copies = scene.copies
+        nodes = scene.overlay.size
         self._seed = scene.seed
         self.held: Bools = np.zeros((copies.contents, nodes), np.bool_)
         """Shape (contents, nodes): whether the node has a copy of the content."""

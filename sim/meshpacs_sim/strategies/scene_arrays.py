@@ -29,8 +29,12 @@ from meshpacs_sim.strategies.strategy import (
 Uint64s = npt.NDArray[np.uint64]
 
 # Compiled code knows plain numbers, not members of `Kind`.
-ASK, GOT, CLOSED, PART = int(Kind.ASK), int(Kind.GOT), int(Kind.CLOSED), int(Kind.PART)
-CHECK, NOTICE = int(Kind.CHECK), int(Kind.NOTICE)
+ASK = int(Kind.ASK)
+GOT = int(Kind.GOT)
+CLOSED = int(Kind.CLOSED)
+PART = int(Kind.PART)
+CHECK = int(Kind.CHECK)
+NOTICE = int(Kind.NOTICE)
 
 _NAMES = np.array(PART_NAMES, np.int64)
 
@@ -72,7 +76,8 @@ def scene_arrays(scene: Scene, searches: Searches) -> SceneArrays:
     Raises:
         ValueError: an origin is offline, or an origin or content does not exist.
     """
-    origins, contents = searches.origins, searches.contents
+    origins = searches.origins
+    contents = searches.contents
     if len(origins) != len(contents):
         raise ValueError(f"searches have {len(origins)} origins and {len(contents)} contents")
     if len(origins) and not (origins.min() >= 0 and origins.max() < scene.overlay.size):
@@ -99,7 +104,8 @@ def scene_arrays(scene: Scene, searches: Searches) -> SceneArrays:
 
 def new_counts(arrays: SceneArrays) -> SearchCounts:
     """Counts for these searches, before anything is sent."""
-    searches, nodes = len(arrays.origins), len(arrays.up)
+    searches = len(arrays.origins)
+    nodes = len(arrays.up)
     return SearchCounts(
         np.zeros(searches, np.int32),
         np.zeros(searches, np.int32),
@@ -136,7 +142,8 @@ class CompiledStrategy(Parameters, ABC):
 def outcomes(counts: SearchCounts) -> Outcomes:
     """Convert the counts to the result of a strategy."""
     shared = counts._asdict()
-    found, found_up = shared.pop("found"), shared.pop("found_up")
+    found = shared.pop("found")
+    found_up = shared.pop("found_up")
     return Outcomes(discovered=found > 0, retrievable=found_up > 0, copies_found=found, **shared)
 
 
@@ -223,8 +230,8 @@ def happens(bits: np.uint64, share: np.uint64) -> bool | np.bool_:
 def draws(seed: np.uint64, count: Word, purpose: np.uint64) -> Uint64s:
     """Draw 64 bits for each number below `count`."""
     bits = np.empty(count, np.uint64)
-    for each in range(count):
-        bits[each] = draw(seed, np.uint64(each), purpose, np.uint64(0))
+    for at in range(count):
+        bits[at] = draw(seed, np.uint64(at), purpose, np.uint64(0))
     return bits
 
 
@@ -244,9 +251,9 @@ def is_listed(
 
 # Searching in the overlay.
 
-
-NEAR_NODE, NEAR_HOPS = 0, 1
-"""Columns of the nodes that `nodes_within` finds."""
+# Columns of the nodes that `nodes_within` finds.
+NEAR_NODE = 0
+NEAR_HOPS = 1
 
 
 @compiled
@@ -273,7 +280,9 @@ def nodes_within(
     """
     # The last element of `seen` numbers the calls, so that nothing has to be cleared in between.
     seen[-1] += 1
-    call, count, at = seen[-1], centres, 0
+    call = seen[-1]
+    count = centres
+    at = 0
     for centre in range(centres):
         seen[near[centre, NEAR_NODE]] = call
         near[centre, NEAR_HOPS] = 0
@@ -284,7 +293,8 @@ def nodes_within(
                 end = ends[slot]
                 if seen[end] != call:
                     seen[end] = call
-                    near[count, NEAR_NODE], near[count, NEAR_HOPS] = end, near[at, NEAR_HOPS] + 1
+                    near[count, NEAR_NODE] = end
+                    near[count, NEAR_HOPS] = near[at, NEAR_HOPS] + 1
                     count += 1
         at += 1
     return count

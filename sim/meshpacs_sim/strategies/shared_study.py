@@ -26,11 +26,14 @@ from meshpacs_sim.strategies.strategy import Bools
 
 LEAF_BYTES = 1 << 20
 
-FROM_CLINIC, FROM_BROWSERS = 2, 3
-"""How many chunks a browser loads at the same time from the clinic, and from other browsers.
+FROM_CLINIC = 2
+"""How many chunks a browser loads at the same time from the clinic.
 
-These and the next seven constants have the same values as in the web page.
+This and the next eight constants have the same values as in the web page.
 """
+
+FROM_BROWSERS = 3
+"""How many chunks a browser loads at the same time from other browsers."""
 
 SHOWN = 2
 """Images that the page loads first: one is shown, and one is decoded ahead."""
@@ -58,8 +61,11 @@ OUTDATED_US = 30 * SECOND
 
 PIECE_BYTES = 64 * 1024
 
-PACKET_BYTES, HEADER_BYTES = 1_163, 107
-"""Content of a packet, and its headers: SCTP 28, DTLS 37, UDP, IP and Ethernet 42 bytes."""
+PACKET_BYTES = 1_163
+"""Content of a packet."""
+
+HEADER_BYTES = 107
+"""Headers of a packet: SCTP 28, DTLS 37, UDP, IP and Ethernet 42 bytes."""
 
 CLINIC = 0
 """Number of the clinic. Browsers have the numbers from 1 on."""
@@ -123,9 +129,9 @@ def choose_leaf(
     `below` returns a random number below its argument.
     """
     none = np.zeros_like(missing)
-    holders = np.sum([none, *(each.has for each in browsers)], axis=0)
+    holders = np.sum([none, *(browser.has for browser in browsers)], axis=0)
     if from_clinic:
-        wanted = missing & ~np.any([none, *(each.loads for each in browsers)], axis=0)
+        wanted = missing & ~np.any([none, *(browser.loads for browser in browsers)], axis=0)
         wanted &= is_clinic_faster | (holders == 0)
     else:
         wanted = missing & (holders > 0)
@@ -201,7 +207,7 @@ class SharedStudy:
         def none() -> Bools:
             return np.zeros(len(self.sizes), np.bool_)
 
-        others = {each: OtherBrowser(none(), none()) for each in group if each != number}
+        others = {other: OtherBrowser(none(), none()) for other in group if other != number}
         draws = Draws(seed, b"browser %d" % number)
         opened_us = draws.below("opening", round(self._table.opened_s * SECOND) + 1)
         below = partial(draws.below, "choice")
@@ -246,10 +252,12 @@ class SharedStudy:
                 self.start(self._learn(other, browser))
 
     def _learn(self, browser: Browser, other: Browser) -> Process:
-        has, loads = other.has.copy(), other.from_clinic.copy()
+        has = other.has.copy()
+        loads = other.from_clinic.copy()
         yield self.now + self._latency(other.number, browser.number)
         known = browser.others[other.number]
-        known.has, known.loads = has, loads
+        known.has = has
+        known.loads = loads
         yield self.now + LOADING_US
         if known.loads is loads:
             known.loads = np.zeros_like(loads)
@@ -273,7 +281,7 @@ class SharedStudy:
             leaf = None
             if self.lost_us >= 0 or browser.has[: self._shown].all():
                 missing = ~(browser.has | browser.loading)
-                others = [browser.others[each.number] for each in self._others(browser, self.now)]
+                others = [browser.others[other.number] for other in self._others(browser, self.now)]
                 leaf = choose_leaf(
                     missing,
                     others,
@@ -305,7 +313,8 @@ class SharedStudy:
             ]
             if holders:
                 sender = holders[browser.below(len(holders))]
-                tried.update(holders)  # the clinic is next
+                # If this browser fails, the clinic is asked next.
+                tried.update(holders)
             elif self.lost_us < 0:
                 sender = CLINIC
                 browser.from_clinic[leaf] = True
@@ -318,7 +327,8 @@ class SharedStudy:
             is_complete = yield from self._send(sender, browser.number, self.sizes[leaf])
             browser.from_clinic[leaf] = False
             if sender == CLINIC:
-                browser.clinic_took_us, browser.clinic_sent_us = self.now - began, self.now
+                browser.clinic_took_us = self.now - began
+                browser.clinic_sent_us = self.now
             else:
                 browser.browser_took_us = self.now - began
         browser.loading[leaf] = False
@@ -351,7 +361,7 @@ class SharedStudy:
             browser.complete_us = self.now
         if self.lost_us < 0 < self._table.lost_percent <= 100 * browser.has.mean():
             self.lost_us = self.now
-        self._is_over = all(self._has_all(each) for each in self.browsers)
+        self._is_over = all(self._has_all(viewer) for viewer in self.browsers)
 
     def _has_all(self, browser: Browser) -> bool:
         """Whether a browser has everything that it can get."""

@@ -95,8 +95,8 @@ class Copies:
     def of_holders(cls, holders: Sequence[Sequence[int]]) -> Self:
         """Build the rows from the sorted holders of each content."""
         starts = np.zeros(len(holders) + 1, np.int64)
-        np.cumsum([len(each) for each in holders], out=starts[1:])
-        return cls(starts, np.array([node for each in holders for node in each], np.int32))
+        np.cumsum([len(nodes) for nodes in holders], out=starts[1:])
+        return cls(starts, np.array([node for nodes in holders for node in nodes], np.int32))
 
     @property
     def contents(self) -> int:

@@ -53,7 +53,9 @@ from meshpacs_sim.strategies.strategy import (
     Upkeep,
 )
 
-_SUPER, _LINK, _CACHE = purpose("super/node"), purpose("super/link"), purpose("super/cache")
+_SUPER = purpose("super/node")
+_LINK = purpose("super/link")
+_CACHE = purpose("super/cache")
 NOBODY = -1
 
 
@@ -84,7 +86,8 @@ class SuperNodes(CompiledStrategy):
         floods = Floods(super_arrays, counts, resend=True, acknowledged=False, answers=NO_ANSWERS)
         asked = np.full((len(arrays.up), 2), -1, np.int64)
         for search in np.flatnonzero(entries != NOBODY).tolist():
-            started, entry = floods.clock, int(entries[search])
+            started = floods.clock
+            entry = int(entries[search])
             count = floods.flood(search, self.ttl, started)
             _return_names(
                 arrays, counts, search, entry, caches, probability(self.stale),
@@ -99,8 +102,8 @@ class SuperNodes(CompiledStrategy):
         so on average each departure causes `caches` such messages.
         """
         messages = (joins + leaves + changes) * self.caches
-        each = len(scene.copies.holders) // scene.overlay.size
-        entries = ((joins + leaves) * each + changes) * self.caches
+        copies_per_node = len(scene.copies.holders) // scene.overlay.size
+        entries = ((joins + leaves) * copies_per_node + changes) * self.caches
         caches, _ = self.layout(np.uint64(scene.seed % (1 << 64)), scene.up)
         copies = scene.copies
         owners = np.repeat(np.arange(copies.contents), copies.counts).astype(np.int64)
@@ -152,16 +155,17 @@ def _draw_links(
         _draw_distinct(
             seed, node, _CACHE, supers, np.int64(NOBODY), min(caches.shape[1], count), chosen
         )
-        for each in range(min(caches.shape[1], count)):
-            caches[node, each] = chosen[each]
+        for slot in range(min(caches.shape[1], count)):
+            caches[node, slot] = chosen[slot]
     for at in range(count):
-        for each in range(caches.shape[1]):
-            caches[supers[at], each] = NOBODY if each else supers[at]
+        for slot in range(caches.shape[1]):
+            caches[supers[at], slot] = NOBODY if slot else supers[at]
         _draw_distinct(
             seed, np.int64(supers[at]), _LINK, supers, np.int64(supers[at]), wanted, chosen
         )
-        for each in range(wanted):
-            one[at * wanted + each], other[at * wanted + each] = supers[at], chosen[each]
+        for link in range(wanted):
+            one[at * wanted + link] = supers[at]
+            other[at * wanted + link] = chosen[link]
     return one, other
 
 
@@ -176,14 +180,15 @@ def _draw_distinct(
     chosen: Int32s,
 ) -> None:
     """Draw `count` different elements of `among`, none of them `excluded`."""
-    drawn, turn = np.int64(0), np.uint64(0)
+    drawn = np.int64(0)
+    turn = np.uint64(0)
     while drawn < count:
         pick = among[below(draw(seed, np.uint64(node), purpose, turn), len(among))]
         turn += np.uint64(1)
         if pick == excluded:
             continue
-        for each in range(drawn):
-            if chosen[each] == pick:
+        for at in range(drawn):
+            if chosen[at] == pick:
                 break
         else:
             chosen[drawn] = pick
@@ -214,8 +219,10 @@ def _return_names(
     reached = 0
     for wave in range(count):
         if wave == 0 or waves[wave, NEW]:
-            asked[waves[wave, NODE], 0], asked[waves[wave, NODE], 1] = search, wave
-            reached += waves[wave, NODE] != origin
+            asked[waves[wave, NODE], 0] = search
+            asked[waves[wave, NODE], 1] = wave
+            if waves[wave, NODE] != origin:
+                reached += 1
     counts.reached[search] = reached
     counts.duplicates[search] = counts.kinds[search, ASK] - reached
     names = _count_names(
@@ -244,7 +251,8 @@ def _count_names(
     stale: np.uint64,
 ) -> Int64s:
     """The number of holders that each wave's super-node names; the origin learns of them."""
-    origin, content = np.int64(arrays.origins[search]), np.int64(arrays.contents[search])
+    origin = np.int64(arrays.origins[search])
+    content = np.int64(arrays.contents[search])
     names = np.zeros(count, np.int64)
     for holder in holders_of(arrays, content):
         if holder == origin or not is_listed(arrays, holder, content, stale):
@@ -256,9 +264,10 @@ def _count_names(
             wave = asked[cache, 1]
             names[wave] += 1
             when = waves[wave, OPENED] - started + waves[wave, BACK] + round_trip_us
-            hops = waves[wave, DEPTH] + (round_trip_us > 0)
+            hops = waves[wave, DEPTH] + (1 if round_trip_us > 0 else 0)
             if best_us < 0 or when < best_us or (when == best_us and hops < best_hops):
-                best_us, best_hops = when, hops
+                best_us = when
+                best_hops = hops
         if best_us >= 0:
             record_found(arrays, counts, search, holder, best_hops, best_us)
     return names

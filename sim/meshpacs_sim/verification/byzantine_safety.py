@@ -45,7 +45,8 @@ class _BodyChecker(Checker):
 
     def arrived(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
         if isinstance(message, Ask | Recall):
-            query_id, body = query_id_of(message.body), ask_body_of(message.body)
+            query_id = query_id_of(message.body)
+            body = ask_body_of(message.body)
             self._body_of[query_id] = body
 
 
@@ -190,7 +191,7 @@ class OutsideMeansOutOfReach(Checker):
         self, now: Micros, host: int, query_id: QueryId, report: CompletenessReport
     ) -> None:
         flood = self._open.pop(query_id, None)
-        lying = any(each.message_filter for each in self.world.hosts)
+        lying = any(host.message_filter for host in self.world.hosts)
         lied = lying or self._lie_at >= now - report.took_us
         if flood is None or report.doubtful or report.cancelled or lied:
             return
@@ -221,7 +222,8 @@ class OutsideMeansOutOfReach(Checker):
         for here, there in links:
             if running[there] == hosts[there].incarnation and hosts[there].engine is not None:
                 neighbours.setdefault(here, []).append(there)
-        hops, queue = {origin: 0}, deque([origin])
+        hops = {origin: 0}
+        queue = deque([origin])
         while queue:
             here = queue.popleft()
             for there in neighbours.get(here, ()) if hops[here] < ttl else ():
@@ -251,7 +253,8 @@ class FloodsAreLimited(_BodyChecker):
 
     def sent(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
         if isinstance(message, Ask) and not self.world.hosts[src].malicious:
-            query_id, body = query_id_of(message.body), ask_body_of(message.body)
+            query_id = query_id_of(message.body)
+            body = ask_body_of(message.body)
             self._count(now, src, query_id, body)
 
     def searching(self, now: Micros, host: int, query_id: QueryId) -> None:
@@ -263,7 +266,8 @@ class FloodsAreLimited(_BodyChecker):
         here = self.world.hosts[host]
         if here.node == body.origin:
             return
-        key, neighbours = (host, here.incarnation, body.origin), len(here.links)
+        key = (host, here.incarnation, body.origin)
+        neighbours = len(here.links)
         bucket = self._buckets.get(key)
         if bucket is None or bucket.neighbours != neighbours:
             # The limit depends on the number of neighbours, so a change begins with a full bucket.
@@ -275,7 +279,8 @@ class FloodsAreLimited(_BodyChecker):
         messages_per_query = max(len(self.world.members) * (min(neighbours, 12) - 1) + 1, 1)
         rate = TOLERANCE * max(0.1, 5_000 / messages_per_query)
         earned = rate * (now - bucket.since) / SECOND
-        bucket.left, bucket.since = min(BURST * TOLERANCE, bucket.left + earned) - 1, now
+        bucket.left = min(BURST * TOLERANCE, bucket.left + earned) - 1
+        bucket.since = now
         if bucket.left < -1:
             origin = self.world.index[body.origin]
             self.violated(f"{host} handles more queries of {origin} than anybody may ask")

@@ -120,7 +120,8 @@ def strategy_asks(scene: Scene, origin: int, ttl: int) -> Asks:
     first: dict[int, tuple[Micros, int]] = {}
     hops: dict[int, int] = {}
     for wave in flood.waves[1:accepted]:
-        node, depth = int(wave[NODE]), int(wave[DEPTH])
+        node = int(wave[NODE])
+        depth = int(wave[DEPTH])
         first.setdefault(node, (int(wave[OPENED]), int(flood.waves[wave[PARENT], NODE])))
         hops[node] = min(depth, hops.get(node, depth))
     received = {int(node): int(counts.load[node]) for node in np.flatnonzero(counts.load)}
@@ -147,7 +148,8 @@ def compare(seed: int) -> Compared:
     up = np.ones(graph.size, np.bool_)
     for _ in range(draws.below("failures", 1 + graph.size // 8)):
         up[draws.below("down", graph.size)] = False
-    recorder, counter = FloodRecorder(), MessageCounter()
+    recorder = FloodRecorder()
+    counter = MessageCounter()
     full = Settings(frozen_overlay=True, pruning=False)
     world = World(seed, graph, latency=latency, settings=full, observers=[recorder, counter])
     for node in np.flatnonzero(~up):
@@ -184,7 +186,9 @@ def compare(seed: int) -> Compared:
 
 
 def _compare_asks(scene: Scene, origin: int, ttl: int, real: Asks) -> Iterator[Comparison]:
-    overlay, up, model = scene.overlay, scene.up, scene.roads
+    overlay = scene.overlay
+    up = scene.up
+    model = scene.roads
     found = strategy_asks(scene, origin, ttl)
     yield "first copies", found.first, real.first
     yield "hops", found.hops, real.hops

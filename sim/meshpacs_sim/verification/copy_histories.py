@@ -75,7 +75,8 @@ class CopyWorld(CopyMesh):
     def __init__(self, seed: int, only: Sequence[str] = ()) -> None:
         """Set up a random mesh. `only` names the kinds of faults; by default they are drawn."""
         super().__init__(seed)
-        size = 2 + min(self.draws.below("size", 6), self.draws.below("size", 6))  # mostly few
+        # The smaller of two draws makes small meshes more likely.
+        size = 2 + min(self.draws.below("size", 6), self.draws.below("size", 6))
         self.kinds = (
             list(only) or [k for k in FAULTS if not self.draws.below("kind", 3)] or ["crash"]
         )

@@ -114,7 +114,8 @@ class CopyRules:
         It also counts if it has lost or secretly removed them, as long as honest nodes cannot know
         that.
         """
-        now_s, instances = self._world.now_s, host.disk.archive.get(uid, 0)
+        now_s = self._world.now_s
+        instances = host.disk.archive.get(uid, 0)
         if other.disk.archive.get(uid, 0) >= instances:
             return True
         if other.lied_until_s > now_s:  # until the coordinator has asked for a proof

@@ -80,7 +80,8 @@ class CoverageWorld(CopyWorld):
 
     def _cause_fault(self) -> None:
         """Stop or state at one node, or cause a fault. Then search."""
-        host, kind = self._host(), self.draws.below("event", 4)
+        host = self._host()
+        kind = self.draws.below("event", 4)
         self._gossip()
         if kind and host.running:
             host.compare_archive()
@@ -91,11 +92,11 @@ class CoverageWorld(CopyWorld):
             if kind > 1:
                 self._stop(host)
         elif not kind:
-            tables = [each.table for each in self.hosts]
+            tables = [member.table for member in self.hosts]
             super()._cause_fault()
-            for each, table in zip(self.hosts, tables, strict=True):
-                if each.table is not table:
-                    self._publish_start(each)
+            for member, table in zip(self.hosts, tables, strict=True):
+                if member.table is not table:
+                    self._publish_start(member)
         self._gossip()
         if (asker := self._host()).running and asker not in self.older:
             self._search(asker)
@@ -128,7 +129,7 @@ class CoverageWorld(CopyWorld):
 
     def _gossip(self) -> None:
         for host in self.hosts:
-            for other in (each for each in self.hosts if self.linked(host, each)):
+            for other in (other for other in self.hosts if self.linked(host, other)):
                 for node, record in self.rosters[other].items():
                     if record.number > self.rosters[host].setdefault(node, record).number:
                         self.rosters[host][node] = record
@@ -136,7 +137,7 @@ class CoverageWorld(CopyWorld):
     def _statements(self, host: CopyHost) -> dict[NodeId, HolderSets | None]:
         """The members that a node knows, with their statements."""
         records = {node: self.rosters[host].get(node, _NO_RECORD) for node in self.by_node}
-        return {node: each.stated for node, each in records.items() if not each.is_revoked}
+        return {node: record.stated for node, record in records.items() if not record.is_revoked}
 
     # ------------------------------------------------------------ searches
 
@@ -147,14 +148,15 @@ class CoverageWorld(CopyWorld):
         return UNSEARCHED[choice] if choice < len(UNSEARCHED) else Status.ANSWERED
 
     def _search(self, asker: CopyHost) -> None:
-        known, records = self._statements(asker), self.rosters[asker]
+        known = self._statements(asker)
+        records = self.rosters[asker]
         answers = [MemberAnswer(node, self._status(asker, self.by_node[node])) for node in known]
-        off = [each.node for each in answers if each.status is Status.UNREACHABLE]
-        stated = {node: each for node in off if (each := known[node]) is not None}
+        off = [answer.node for answer in answers if answer.status is Status.UNREACHABLE]
+        stated = {node: statement for node in off if (statement := known[node]) is not None}
         given = {
-            (witness, node): self.by_node[witness].shared.check(node, each, known).confirmation
-            for node, each in stated.items()
-            for witness in witnesses(each, answers)
+            (witness, node): self.by_node[witness].shared.check(node, statement, known).confirmation
+            for node, statement in stated.items()
+            for witness in witnesses(statement, answers)
             if self.by_node[witness] not in self.older
         }
         found = Counter[str]()
@@ -168,14 +170,16 @@ class CoverageWorld(CopyWorld):
                 attendance = Attendance(away_until_hour=records[node].away_until_hour)
                 judged[node] = coverage_of(node, stated, answers, given, attendance, at_s)
             gaps = {node for node in off if node not in judged or not judged[node].is_covered}
-            for node, each in judged.items():
-                self._check(self.by_node[node], records[node], each, found, gaps, times_s[node])
+            for node, stated_coverage in judged.items():
+                self._check(
+                    self.by_node[node], records[node], stated_coverage, found, gaps, times_s[node]
+                )
             return gaps
 
         gaps = checked_gaps(dict.fromkeys(stated, self.now_s))
         self.answers["gap" if gaps else "covered" if off else "complete"] += 1
         # Once more as if no node were overdue, since its gap can hide other faults.
-        checked_gaps({node: each.made_s for node, each in stated.items()})
+        checked_gaps({node: statement.made_s for node, statement in stated.items()})
 
     def _check(
         self,
@@ -204,7 +208,8 @@ def _findable(host: CopyHost) -> dict[str, int]:
     """The instances of a node's own and leased studies."""
     if host.destroyed:
         return {}
-    disk, leased = host.disk, dict(host.leases_until(0))
+    disk = host.disk
+    leased = dict(host.leases_until(0))
     return {
         uid: count if uid in disk.owned else min(count, leased[uid])
         for uid, count in disk.archive.items()

@@ -125,7 +125,8 @@ class ErasingHost(CopyHost):
         The user erases the study or puts it on legal hold, ends an erasure or a hold, or stores the
         corrected study. Returns False if the action is refused.
         """
-        study, notes = study_digest(KEY, uid), self.notes.notes
+        study = study_digest(KEY, uid)
+        notes = self.notes.notes
         wish = self.world.draws.below("wish", 8)
         begun = [erasure for erasure in notes.about(study, Act.ERASE) if not notes.ended_s(erasure)]
         version = self.disk.archive.get(uid, 0)
@@ -159,7 +160,9 @@ class ErasingHost(CopyHost):
 
         Between two steps the node can crash, or another task can apply the notes too.
         """
-        disk, hidden, notes = self.disk, self.disk.hidden, self.notes.notes
+        disk = self.disk
+        hidden = self.disk.hidden
+        notes = self.notes.notes
         if not len(notes):
             return
         for uid in sorted(disk.archive):
@@ -170,7 +173,8 @@ class ErasingHost(CopyHost):
                 self.table.forget_study(uid)
                 self.offers.drop_accepted(uid)
         for uid in sorted(hidden):
-            study, is_current = study_digest(KEY, uid), self._is_current
+            study = study_digest(KEY, uid)
+            is_current = self._is_current
             step = hidden_step(self.notes, study, self.now_s, is_current=is_current)
             if uid not in hidden:
                 continue

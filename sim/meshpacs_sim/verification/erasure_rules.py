@@ -73,7 +73,8 @@ class ErasureRules:
         clocks = [abs(one.clock_error_s) > DELETE_OFFSET_S for one in (host, *host.linked())]
         since_s = max(self._signed_s[erasure.digest] for erasure in erasures)
         early = self._world.now_s < since_s + STOPPABLE_S - LEARNT_ERROR_S
-        several_wrong = sum(clocks) > 1  # they can agree
+        # Two wrong clocks can confirm each other.
+        several_wrong = sum(clocks) > 1
         if host.stopped(uid) or (early and not several_wrong):
             raise BrokenRule("ErasuresCanBeStopped", self._world, f"{host.index} deletes {uid}")
 

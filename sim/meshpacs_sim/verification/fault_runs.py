@@ -97,7 +97,8 @@ def run_with_faults(
     draws = Draws(seed, b"night")
     graph = _graph(seed, draws)
     frozen_overlay = draws.below("overlay", 2) == 0
-    trace, peer_faults = Trace(exact=False), _PeerFaults()
+    trace = Trace(exact=False)
+    peer_faults = _PeerFaults()
     world = World(
         seed,
         graph,
@@ -116,8 +117,11 @@ def run_with_faults(
     world.run(REPAIR_US)
     random_faults.end()
     _check_liveness(world, random_faults, result)
-    result.faults, result.peer_faults = random_faults.counts, peer_faults.count
-    result.queries, result.events, result.digest = len(world.queries), world.events, trace.digest
+    result.faults = random_faults.counts
+    result.peer_faults = peer_faults.count
+    result.queries = len(world.queries)
+    result.events = world.events
+    result.digest = trace.digest
     for query in world.queries:
         members = query.report.members if query.report else ()
         result.statuses.update(member.status.value for member in members)

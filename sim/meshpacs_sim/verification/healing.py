@@ -49,7 +49,8 @@ def check_healing(seed: int) -> None:
         world.run(world.now + random.randint(5, 150) * SECOND)
         host = random.choice([world.hosts[0], random.choice(world.hosts)])
         if host.engine is not None:
-            key, is_revoking = keys[host.index], host.index == 0 and number == 1
+            key = keys[host.index]
+            is_revoking = host.index == 0 and number == 1
             record = write_record(key, mesh, number=number, name="x", addresses=(), version="")
             entries = [entry(founder_chains.Revoke(names[-1]))] if is_revoking else []
             news = rosters[host.index].merge(entries, records=[record])
@@ -57,11 +58,11 @@ def check_healing(seed: int) -> None:
     faults.end_partition(world)
     world.run(world.now + HEALED_US)
     up = [host.index for host in world.hosts if host.running]
-    members = {n for n in up if all(names[n] in rosters[each].members() for each in up)}
+    members = {n for n in up if all(names[n] in rosters[node].members() for node in up)}
     reached = sorted(members)[:1]
     for one in reached:
         reached += (n for n in members - {*reached} if world.connections.is_linked(one, n))
-    different = len({rosters[each].heads() for each in members})
+    different = len({rosters[member].heads() for member in members})
     if len(reached) < len(members) or different > 1:
         what = f"{len(reached)} of {len(members)} are connected, with {different} rosters"
         raise Violation(RULE, world, what)
@@ -69,7 +70,9 @@ def check_healing(seed: int) -> None:
 
 def _cause_faults(world: World, random: Random) -> None:
     """Split the mesh, and restart nodes, switch them off or reset their links."""
-    parts, share, off = random.randint(1, 3), random.choice((0.3, 1)), random.choice((0, 0.2, 0.6))
+    parts = random.randint(1, 3)
+    share = random.choice((0.3, 1))
+    off = random.choice((0, 0.2, 0.6))
     faults.partition(world, [random.randrange(parts) for _ in world.hosts])
     for host in world.hosts:
         if random.random() < share and host.running:

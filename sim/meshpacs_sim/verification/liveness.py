@@ -125,9 +125,9 @@ def outdated(world: World) -> list[int]:
         host.index
         for host in world.hosts
         if any(
-            max(each.saved_boots.get(host.node, 0), each.seen_boots.get(host.node, 0))
+            max(other.saved_boots.get(host.node, 0), other.seen_boots.get(host.node, 0))
             > host.stored_boot
-            for each in world.hosts
+            for other in world.hosts
         )
     ]
 

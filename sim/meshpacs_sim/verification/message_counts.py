@@ -85,7 +85,8 @@ def check_message_counts(seed: int) -> FloodRun:
 
 def check_random_latencies(seed: int) -> FloodRun:
     """Check a query to everyone, and several with a TTL, with random latencies."""
-    counter, graph = MessageCounter(), random_graph(seed)
+    counter = MessageCounter()
+    graph = random_graph(seed)
     world = World(seed, graph, latency=random_latency(seed), observers=[counter, *safety()])
     world.run(SECOND)
     draws = Draws(seed, b"campaign origin")
@@ -105,7 +106,8 @@ def check_random_latencies(seed: int) -> FloodRun:
 
 def check_equal_latencies(seed: int) -> None:
     """Check that floods with a TTL send the fewest possible Asks if all latencies are equal."""
-    counter, graph = MessageCounter(), random_graph(seed)
+    counter = MessageCounter()
+    graph = random_graph(seed)
     world = World(seed, graph, latency=UNIT, observers=[counter, *safety()])
     world.run(SECOND)
     origin = Draws(seed, b"campaign origin").below("unit", graph.size)

@@ -73,7 +73,8 @@ def cut_power(seed: int, outage: Outage) -> Healing:
     for _ in range(outage.nodes * outage.off_percent // 100):
         host = survivors.pop(draws.below("off", len(survivors)))
         faults.crash(world, host, power_cut=True)
-    connected, dials = largest_part(world, survivors) / len(survivors), world.connections.dials
+    connected = largest_part(world, survivors) / len(survivors)
+    dials = world.connections.dials
     healed_us = world.now
     while world.now < healed_us + CALM_US:
         world.run(world.now + SECOND)
@@ -88,7 +89,8 @@ def cut_power(seed: int, outage: Outage) -> Healing:
 
 def largest_part(world: World, hosts: Sequence[int]) -> int:
     """The size of the largest component of these hosts that control links connect."""
-    left, largest = dict.fromkeys(hosts), 0
+    left = dict.fromkeys(hosts)
+    largest = 0
     while left:
         reached = [left.popitem()[0]]
         for host in reached:

@@ -87,7 +87,8 @@ class RandomFaults:
         """Send a query from a random node, if it is running, and schedule the next."""
         if self._ended:
             return
-        origin, world = self._draws.below("origin", self._size), self._world
+        origin = self._draws.below("origin", self._size)
+        world = self._world
         if world.hosts[origin].running:
             pattern = PATTERNS[self._draws.below("pattern", len(PATTERNS))]
             has_ttl = self._draws.below("ball", 4) == 0
@@ -118,7 +119,8 @@ class RandomFaults:
         if repair is not None:
             self.counts[kind] += 1
             self._number += 1
-            number, self._repairs[self._number] = self._number, repair
+            number = self._number
+            self._repairs[self._number] = repair
             if kind == "liar":
                 self._lies[number] = None
             duration_us = SECOND + self._draws.below("lasts", 25 * SECOND)
@@ -137,7 +139,8 @@ class RandomFaults:
         self._ended = True
         for number in [number for number in self._repairs if number not in self._lies]:
             self._repair(number)
-        self.lying, self._repairs = list(self._repairs.values()), {}
+        self.lying = list(self._repairs.values())
+        self._repairs = {}
         self._world.notify("fault", "all are repaired")
 
     def stop_lying(self) -> None:
@@ -157,7 +160,8 @@ class RandomFaults:
     # ------------------------------------------------------------ nodes
 
     def _crash(self, *, power_cut: bool) -> Repair | None:
-        world, host = self._world, self._host()
+        world = self._world
+        host = self._host()
         if world.hosts[host].engine is None:
             return None
         faults.crash(world, host, power_cut=power_cut)
@@ -169,7 +173,8 @@ class RandomFaults:
             faults.restart(self._world, host)
 
     def _roll_back(self) -> Repair | None:
-        world, host = self._world, self._host()
+        world = self._world
+        host = self._host()
         if world.hosts[host].engine is None or world.hosts[host].backup is None:
             return None
         faults.crash(world, host)
@@ -177,7 +182,8 @@ class RandomFaults:
         return lambda: self._restart(host)
 
     def _lose_disk(self) -> Repair | None:
-        world, host = self._world, self._host()
+        world = self._world
+        host = self._host()
         if world.hosts[host].engine is None:
             return None
         faults.crash(world, host)
@@ -185,7 +191,8 @@ class RandomFaults:
         return lambda: self._restart(host)
 
     def _freeze(self) -> Repair | None:
-        world, host = self._world, self._host()
+        world = self._world
+        host = self._host()
         if not world.hosts[host].running:
             return None
         faults.freeze(world, host)
@@ -193,15 +200,17 @@ class RandomFaults:
         return lambda: faults.thaw(world, host) if world.hosts[host].frozen else None
 
     def _lie(self) -> Repair | None:
-        world, host = self._world, self._host()
-        lying = sum(each.message_filter is not None for each in world.hosts)
+        world = self._world
+        host = self._host()
+        lying = sum(host.message_filter is not None for host in world.hosts)
         if world.hosts[host].message_filter is not None or lying > self._size // LIARS_ONE_IN:
             return None
         faults.start_lying(world, host, LyingMember(world, host, self._number))
         return lambda: faults.stop_lying(world, host)
 
     def _flood(self) -> Repair | None:
-        world, host = self._world, self._host()
+        world = self._world
+        host = self._host()
         if not world.hosts[host].running or self.counts["flood"] >= MAX_FLOODS:
             return None
         faults.flood(world, host, Flooder(world, host), FLOOD_QUERIES)
@@ -231,7 +240,8 @@ class RandomFaults:
         return lambda: None
 
     def _half_open(self) -> Repair | None:
-        link, world = self._link(), self._world
+        link = self._link()
+        world = self._world
         if link is None:
             return None
         src, dst = link
@@ -246,14 +256,16 @@ class RandomFaults:
         return time_out
 
     def _block(self) -> Repair | None:
-        link, world = self._link(), self._world
+        link = self._link()
+        world = self._world
         if link is None:
             return None
         faults.block(world, *link)
         return lambda: faults.unblock(world, *link)
 
     def _slow(self) -> Repair | None:
-        link, world = self._link(), self._world
+        link = self._link()
+        world = self._world
         if link is None:
             return None
         faults.slow(world, *link, MILLISECOND << self._draws.below("pace", 9))
@@ -262,18 +274,21 @@ class RandomFaults:
     # ------------------------------------------------------------ disks and clocks
 
     def _slow_disk(self) -> Repair:
-        world, host = self._world, self._host()
+        world = self._world
+        host = self._host()
         faults.slow_disk(world, host, self._draws.below("delay", 8 * SECOND))
         return lambda: faults.slow_disk(world, host, 2 * MILLISECOND)
 
     def _damage_disk(self, damage: Callable[[World, int], None]) -> Repair:
-        world, host = self._world, self._host()
+        world = self._world
+        host = self._host()
         damage(world, host)
         return lambda: faults.repair_disk(world, host)
 
     def _set_clock(self) -> Repair:
         """Set a clock wrong by up to twice the tolerance, so that half of them are refused."""
-        world, host = self._world, self._host()
+        world = self._world
+        host = self._host()
         offset_us = (self._draws.below("offset", 1200) - 600) * world.settings.skew_us // 300
         faults.set_clock(world, host, offset_us)
         return lambda: faults.set_clock(world, host, 0)

@@ -122,7 +122,8 @@ class OneClosedForEachAsk(Checker):
         elif isinstance(message, Cancel):
             for state in self._by_query.get((src, dst, message.query_id), ()):
                 # Asks that have not arrived yet were sent after the Cancel.
-                state.got, state.closed = state.got or state.arrived > 0, state.arrived
+                state.got = state.got or state.arrived > 0
+                state.closed = state.arrived
 
     def ended(self, now: Micros) -> None:
         """Check all Asks of nodes that still run and still have the same link."""
@@ -160,7 +161,8 @@ class TtlAndTimeDecrease(Checker):
 
     def arrived(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
         if isinstance(message, Ask):
-            query_id, body = query_id_of(message.body), ask_body_of(message.body)
+            query_id = query_id_of(message.body)
+            body = ask_body_of(message.body)
             key = (dst, self.world.hosts[dst].incarnation, query_id)
             ttl, time = self._received.get(key, (-1, -1))
             # A malicious sender may claim more time than the signed budget; that does not count.
@@ -170,8 +172,10 @@ class TtlAndTimeDecrease(Checker):
     def sent(self, now: Micros, src: int, dst: int, message: Message, serial: int) -> None:
         if not isinstance(message, Ask) or self.world.hosts[src].malicious:
             return
-        query_id, body = query_id_of(message.body), ask_body_of(message.body)
-        ttl, hops = message.ttl, message.hops
+        query_id = query_id_of(message.body)
+        body = ask_body_of(message.body)
+        ttl = message.ttl
+        hops = message.hops
         if body.origin == self.world.hosts[src].node:
             received = (body.ttl0, body.budget_ms)
         else:
@@ -200,7 +204,8 @@ class NotBeyondTheTtl(Checker):
         frozen = self.world.settings.frozen_overlay
         if isinstance(message, Ask) and frozen and not self.world.hosts[src].malicious:
             body = ask_body_of(message.body)
-            origin, hosts = self.world.index[body.origin], self.world.hosts
+            origin = self.world.index[body.origin]
+            hosts = self.world.hosts
             # A malicious member can claim that it is next to the origin.
             starts = [origin, *(host.index for host in hosts if host.malicious)]
             distance = min(self._distance(start, dst) for start in starts)
@@ -272,7 +277,7 @@ class AnswersAreReportedCorrectly(Checker):
                 correct = rows is not None and rows in found
             elif member.status is Status.TRUNCATED:
                 correct = rows is not None and any(
-                    each is not None and rows == each[: len(rows)] for each in found
+                    result is not None and rows == result[: len(rows)] for result in found
                 )
             else:
                 correct = rows is None
@@ -306,7 +311,7 @@ class NoFalseAccusations(Checker):
 
     def suspected(self, now: Micros, host: int, peer: int, what: str) -> None:
         """Without malicious members there are no suspicions either."""
-        if not any(each.malicious for each in self.world.hosts):
+        if not any(host.malicious for host in self.world.hosts):
             self.violated(f"{host} suspects {peer}: {what}")
 
 

@@ -44,7 +44,7 @@ class Modality:
     def mean_bytes(self) -> float:
         """The mean size of a study."""
         drawn = lognormal(self.instances * 16, self.spread_percent)
-        return self.instance_bytes * sum(max(1, each // 16) for each in drawn) / len(drawn)
+        return self.instance_bytes * sum(max(1, size // 16) for size in drawn) / len(drawn)
 
     def draw_size(self, bits: int) -> tuple[int, int]:
         """Instances and bytes of a study, drawn with 64 random bits."""
@@ -234,13 +234,15 @@ class _Generator:
         The days before the start are divided into equal intervals, with one study at a random time
         in each.
         """
-        count, span_us = self._clinics.studies_before, self._clinics.before_days * DAY_US
+        count = self._clinics.studies_before
+        span_us = self._clinics.before_days * DAY_US
         start, end = span_us * number // count, span_us * (number + 1) // count
         return start + self._below(number, _BEFORE, 0, end - start) - span_us
 
     def _stream(self, stream: int, a_day: int, until: Micros) -> Iterator[tuple[int, int, int]]:
         """A Poisson process whose rate depends on the hour and the weekday."""
-        clinics, gaps = self._clinics, exponential()
+        clinics = self._clinics
+        gaps = exponential()
         # Gaps and the hours' capacities are scaled so that all numbers are integers.
         scale = sum(clinics.hours) * 100
         number = hour = 0
@@ -262,7 +264,8 @@ class _Generator:
             hour += 1
 
     def _flash(self, place: int, until: Micros) -> Iterator[tuple[int, int, int]]:
-        flash, first = self._clinics.flashes[place], (place + 1) << 32
+        flash = self._clinics.flashes[place]
+        first = (place + 1) << 32
         drawn = (
             (flash.at_us + self._below(number, _FLASH, 1, flash.lasts_us), number)
             for number in range(first, first + flash.questions)
@@ -276,7 +279,7 @@ class _Generator:
     def _study(self, when: Micros, number: int) -> Arrival:
         patient = rank_of(self._popularity, draw(self._seed, number, _STUDY, 0))
         modalities = self._clinics.modalities
-        shares = list(accumulate(each.per_mille for each in modalities))
+        shares = list(accumulate(modality.per_mille for modality in modalities))
         kind = rank_of(shares, draw(self._seed, number, _STUDY, 1))
         sizes = modalities[kind].draw_size(draw(self._seed, number, _STUDY, 2))
         self._recent.appendleft(patient)

@@ -91,18 +91,22 @@ class Working:
 def query_of(arrival: Arrival) -> Query:
     """The study query of an arrival."""
     if arrival.kind == EXACT:
-        tag, value = PATIENT_ID, _patient_id(arrival.content)
+        tag = PATIENT_ID
+        value = _patient_id(arrival.content)
     elif arrival.kind == WILD:
-        tag, value = PATIENT_NAME, _family(arrival.content) + "*"
+        tag = PATIENT_NAME
+        value = _family(arrival.content) + "*"
     else:
         assert arrival.kind == DATES
-        tag, value = STUDY_DATE, _date(arrival.content)
+        tag = STUDY_DATE
+        value = _date(arrival.content)
     return Query(Level.STUDY, keys=((tag, (value,)),))
 
 
 def record_of(arrival: Arrival, clinics: Clinics) -> Record:
     """The index record of a new study."""
-    day, modality = _date(clinics.day(arrival.when)), MODALITIES[arrival.modality].code
+    day = _date(clinics.day(arrival.when))
+    modality = MODALITIES[arrival.modality].code
     patient = f"{_family(arrival.content)}^{_given(arrival.content)}", _patient_id(arrival.content)
     return study_record((1 << 64) + arrival.study, day, modality, *patient)
 

@@ -73,7 +73,7 @@ class WorkloadFile:
 
     def arrivals(self, seed: int, size: int, until: Micros) -> Iterator[Arrival]:  # noqa: ARG002
         """All arrivals of the file before a time."""
-        return takewhile(lambda each: each.when < until, read(self.file, size))
+        return takewhile(lambda arrival: arrival.when < until, read(self.file, size))
 
 
 WORKLOADS: Mapping[str, type] = {
@@ -98,7 +98,8 @@ def arrivals_of(
     limit = ProgressLimit(MAX_ARRIVALS_PER_S, "Let the times that arrivals() yields rise.")
     cause = f"arrivals of {type(work).__name__}"
     for arrival in work.arrivals(seed, size, until):
-        if not isinstance(work, WorkloadFile):  # a file ends
+        # A file is finite, so it needs no limit.
+        if not isinstance(work, WorkloadFile):
             limit.count(arrival.when, cause)
         yield arrival
 
@@ -162,7 +163,7 @@ def write(arrivals: Iterable[Arrival], file: Path | str) -> int:
     Raises:
         LocalFault: the file cannot be written.
     """
-    rows = [_row(each) for each in arrivals]
+    rows = [_row(arrival) for arrival in arrivals]
     with writing(file, "Name another file."):
         Path(file).write_bytes(to_csv(COLUMNS, rows))
     return len(rows)
