@@ -390,7 +390,8 @@ def _remove_differing(
             partial(_remove_lost, blobs=storage.blobs, names=some)
         ):
             report.lost += lost
-            report.damaged += exists
+            if exists:
+                report.damaged += 1
         yield
 
 

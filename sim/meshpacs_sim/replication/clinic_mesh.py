@@ -268,7 +268,8 @@ class ClinicMesh(CopyMesh):
     def _count(self, kinds: Sequence[str], *, served: bool) -> None:
         for kind in kinds:
             self._totals[f"requests_{kind}"] += 1
-            self._totals[f"served_{kind}"] += served
+            if served:
+                self._totals[f"served_{kind}"] += 1
 
     def _open(self, clinic: Clinic, study: int, holders: Collection[int]) -> bool:
         """Use a study that is here, or fetch it; returns whether that is possible."""

@@ -181,28 +181,18 @@ def _walk(
         due[walker] = now
         if len(paths):
             paths[walker, step + 1] = end
-        _count_visit(counts, search, visited, end)
+        counts.duplicates[search] += 1 if visited[end] == search else 0
+        counts.reached[search] += 1 if visited[end] != search else 0
+        visited[end] = search
         if holds[end] == search or holds[end] == -2 - search:
             count_message(counts, search, PART, origin)
             when = now + one_way_us(arrays, arrays.numbers[search] + step, end, origin)
             if when < found_us:
-                found_us = when
-                first = walker
-                hops = step + 1
+                found_us, first, hops = when, walker, step + 1
             if holds[end] == search:
                 record_found(arrays, counts, search, end, step + 1, when)
             holds[end] = -2 - search
             due[walker] = NEVER
-
-
-@compiled
-def _count_visit(counts: SearchCounts, search: Word, visited: Int32s, node: Word) -> None:
-    """Mark a node as visited, and count it as reached or, if it was visited before, a duplicate."""
-    if visited[node] == search:
-        counts.duplicates[search] += 1
-    else:
-        counts.reached[search] += 1
-    visited[node] = search
 
 
 @compiled
@@ -308,7 +298,9 @@ def _probe(arrays: SceneArrays, counts: SearchCounts, probes: int, again: bool) 
             count_message(counts, search, PART if holds[member] == search else CLOSED, origin)
             now += one_way_us(arrays, arrays.numbers[search] + count, origin, member)
             now += one_way_us(arrays, arrays.numbers[search] + count, member, origin)
-            _count_visit(counts, search, asked, member)
+            counts.duplicates[search] += 1 if asked[member] == search else 0
+            counts.reached[search] += 1 if asked[member] != search else 0
+            asked[member] = search
             if holds[member] == search:
                 record_found(arrays, counts, search, member, count, now)
                 break
