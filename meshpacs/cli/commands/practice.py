@@ -11,7 +11,9 @@ from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"practice": "Handle messages of practice software."}}
 
-COLLECTIONS = "A new Patient ID or birth date can withdraw a study from a research collection."
+WITHDRAWAL_WARNING = (
+    "A new Patient ID or birth date can withdraw a study from a research collection."
+)
 
 all_option = click.option("--all", "every", is_flag=True, help="All refused messages.")
 
@@ -39,7 +41,7 @@ def list_waiting(home: Home) -> Output:
         )
         yield from listed([f"study {uid}" for uid in proposal.get("study_uids", ())])
     if document["proposals"]:
-        yield COLLECTIONS
+        yield WITHDRAWAL_WARNING
     for host in document["refused_hosts"]:
         yield f"{host} was refused. If it is your practice software, add it to hl7.hosts."
     if not is_waiting:
@@ -112,7 +114,7 @@ def confirm(name: str, home: Home) -> Output:
     yield f"{_patient(document['old'])} is {done} {_patient(document['new'], document['new_sex'])}."
     if document["kind"] == "link":
         yield "The former Patient ID stays linked. `meshpacs patient unlink` takes the merge back."
-    yield COLLECTIONS
+    yield WITHDRAWAL_WARNING
 
 
 @node_command(practice)

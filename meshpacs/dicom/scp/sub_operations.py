@@ -233,7 +233,10 @@ class SubOperations(Component):
     async def _search_mesh(
         self, studies: Sequence[str], confirm: Callable[[], Awaitable[None]] | None
     ) -> None:
-        """Find the instances that other members add to the local ones, and begin to fetch them."""
+        """Find the instances that other members add to the local ones, and begin to fetch them.
+
+        `confirm` raises `RetrievalFailed` unless the studies are the patient's at all members.
+        """
         try:
             if confirm is not None:
                 await confirm()

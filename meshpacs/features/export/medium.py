@@ -242,8 +242,9 @@ class Medium:
         images = [instance for instance in instances if _number(instance.document, "Rows")]
         view.frames = sum(frames_of(image.document) for image in images)
         for image in (images[i] for i in spread(len(images), MAX_EXPORT_PICTURES)):
-            is_clip = len(images) > 1 or image.entry.modality == "US"
-            for frame in spread(frames_of(image.document), 1 if is_clip else MAX_EXPORT_PICTURES):
+            # Only a series that is one multi-frame volume shows several frames of an instance.
+            shows_one = len(images) > 1 or image.entry.modality == "US"
+            for frame in spread(frames_of(image.document), 1 if shows_one else MAX_EXPORT_PICTURES):
                 rendering = rendering_of(image.document, frame + 1)
                 if picture := await self._picture(study, image.entry, rendering):
                     view.pictures.append(f"{folder}/IM{len(view.pictures) + 1:06}.JPG")

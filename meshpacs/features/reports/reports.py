@@ -325,7 +325,10 @@ class Reports(Component):
         return await self._context.executor.read(self._ownership.erased_among, study_uid, images)
 
     async def _origin(self, study_uid: str) -> StudyOrigin:
-        """The study's origin with the most images. Attachments and measurements do not count."""
+        """The origin that a report belongs to: the one with the most images, ours in a tie.
+
+        Attachments and measurements do not count as images.
+        """
         await self._gate.check_reader(LocalUser(), study_uid)
         await self._attachments.learn_owners(study_uid)
         origins = await self._context.executor.read(self._ownership.origins, study_uid)

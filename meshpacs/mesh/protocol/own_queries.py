@@ -342,7 +342,9 @@ class OwnQueries:
             lost=done.lost,
             unindexed=done.unindexed or 0,
         )
-        if query.has_text and done.unindexed is None:  # its release has ignored the text
+        # A release without text search omits `unindexed`, and has ignored the text. The status
+        # keeps its rows from being delivered.
+        if query.has_text and done.unindexed is None:
             answer = replace(answer, status=Status.UNSUPPORTED, rows=0, lost=0)
         return self._account(query, answer, verified.rows)
 

@@ -210,7 +210,7 @@ class ReceivedQueries:
         body = ask_body_of(ask.body)
 
         # `reach` is the remaining TTL. Without a TTL it is 0 in the first flood and 1 in the
-        # second, so that the second is not taken for a duplicate.
+        # second flood of a pruned query (PROTOCOL 5.9), so that this is not taken for a duplicate.
         largest_ttl = self._seen.largest_ttl(query_id)
         is_duplicate = largest_ttl is not None and ask.reach <= largest_ttl
         if is_duplicate:

@@ -158,7 +158,10 @@ class DemandTable:
         return None if found is None else (found[0], NodeId(found[1]))
 
     def decide(self, study_uid: str, most: int, today: int) -> bool:
-        """Set the number of clinics that should hold a study; return whether it has risen."""
+        """Set the number of clinics that should hold a study; return whether it has risen.
+
+        Only the study's coordinator decides. `most` is the maximum number of copies.
+        """
         row = self._wanted(study_uid)
         if row is None:
             return False

@@ -235,7 +235,7 @@ class Backups(Component):
         context = self._context
         backup = await trio.to_thread.run_sync(self._own_backup, folder)
         await context.executor.read(context.archive.check_folder)
-        await self._exchange.catch_up()
+        await self._exchange.catch_up()  # learn of erasures before images come back
         restore = StudyRestore(backup, context.archive, self._decisions, self._prepare)
         with ExitStack() as stack, _faults(folder):
             stack.enter_context(only_backup(context.home))

@@ -25,7 +25,7 @@ class OptOuts(Objections):
     AUDITED = "opted out of research and teaching"
 
     async def end(self, wanted: PatientId) -> None:
-        """End an opt-out.
+        """End a patient's opt-out, also for their studies that it covers only under another ID.
 
         Raises:
             LocalFault: there is none.
@@ -33,7 +33,7 @@ class OptOuts(Objections):
         wanted = await self.resolver.as_stored(wanted)
         meant = {wanted, *self.resolver.spellings(wanted)}
         async with self._publishing:
-            await self._publish()
+            await self._publish()  # after a restore, the table may lack entries that notes have
             patients = [entry.patient for entry in self.entries() if entry.patient in meant]
             for patient in patients:
                 await self._end(patient, await self.coverage())

@@ -114,7 +114,7 @@ class MeetingPlace:
             ice = ice_servers(self._config, time.time)
             async with self._node.browser_relay.connect(clinic, address, ice) as connection:
                 if on_token := socket.scope.get("state", {}).get(ON_TOKEN):
-                    on_token()
+                    on_token()  # lifts the deadline for unauthenticated connections
                 log.info("browser_connected", clinic=short(clinic))
                 await _pass_on(socket, connection, ice)
         except MeshError as fault:

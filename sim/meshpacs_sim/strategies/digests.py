@@ -206,7 +206,9 @@ def _name_node(
 ) -> None:
     """Handle a node whose digest matches the query.
 
-    All nodes near it that received the query name it to the origin.
+    All nodes near it that received the query name it to the origin, which then asks it directly,
+    unless it has answered the flood. `holds` is False for a false positive. `asked` has the last
+    search that reached each node, and its wave; `names` counts the names that each wave returns.
     """
     best_us = best_hops = np.int64(-1)
     for row in range(len(near)):

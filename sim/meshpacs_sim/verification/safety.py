@@ -86,7 +86,7 @@ class OneClosedForEachAsk(Checker):
             recall = (src, dst, message.token)
             self._recalls[recall] = self._recalls.get(recall, 0) + 1
         elif isinstance(message, Got | Closed) and not self.world.hosts[src].malicious:
-            self._answer(src, dst, message, serial)
+            self._check_answer(src, dst, message, serial)
 
     def _ask(self, src: int, dst: int, ask: Ask, serial: int) -> None:
         key = (src, dst, serial, ask.token)
@@ -97,7 +97,8 @@ class OneClosedForEachAsk(Checker):
         elif not self.world.hosts[src].malicious:
             self.violated(f"{src} uses token {ask.token} twice on its link to {dst}")
 
-    def _answer(self, src: int, dst: int, message: Got | Closed, serial: int) -> None:
+    def _check_answer(self, src: int, dst: int, message: Got | Closed, serial: int) -> None:
+        """A Got or Closed must answer an Ask that has arrived, or else an open Recall."""
         token = message.token
         state = self._asks.get((dst, src, serial, token))
         if state is None or not state.incarnation:

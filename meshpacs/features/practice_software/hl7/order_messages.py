@@ -93,6 +93,9 @@ class _Requests(Frozen):
 async def apply_orders(node: NodeService, message: Message, arrival: Arrival) -> str:
     """Make, change or cancel the entries of a message. Raises `Refusal`.
 
+    All orders are checked before the first is applied. For a message that has waited,
+    `arrival.only` can name the orders that are left to apply.
+
     Returns why the message needs no action; "" if it has had an effect.
     """
     header = message.first("MSH")
@@ -134,6 +137,7 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
         checked.append((request.place, places, order or mention))
     if others:
         await other_orders.set_aside(node, message, arrival, others, has_imaging=bool(checked))
+    # 0.4.0 may have chosen another of the PID's IDs. Objections under that ID must still hold.
     for former in patients[1:] if checked else ():
         await keep_objections(node, former.patient_id, patients[0].patient_id)
     for place, places, action in checked:

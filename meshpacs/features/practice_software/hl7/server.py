@@ -59,7 +59,7 @@ class Hl7Server:
         """`trim` returns free memory to the system. Each large message leaves a lot of it."""
         self._node = node
         self._credentials = credentials
-        self._trim = trim
+        self._trim_memory = trim
         self._receiver = Receiver(node, reports)
         self._senders = senders
         self._limiter = ConnectionLimiter(limits.MAX_HL7_CONNECTIONS, limits.MAX_HL7_CONNECTIONS)
@@ -134,6 +134,11 @@ class Hl7Server:
     async def _converse(
         self, transport: TcpTransport, host: str, note_use: Callable[[], None]
     ) -> None:
+        """Answer the MLLP messages of one connection, in order.
+
+        The sender may be idle between messages, but may not stall within one, or while it is sent
+        an answer. Connections take turns with large messages, to limit memory.
+        """
         reader = FrameReader()
         buffer = memoryview(bytearray(64 * 1024))
         is_mllp = False
@@ -163,6 +168,6 @@ class Hl7Server:
                     silence.deadline = inf
                     await self._large.acquire()
                     turn.callback(self._large.release)
-                    await trio.to_thread.run_sync(self._trim)
+                    await trio.to_thread.run_sync(self._trim_memory)
                 silence.relative_deadline = SILENCE_S if reader.in_frame else inf
                 await trio.lowlevel.checkpoint()

@@ -200,7 +200,11 @@ class Collection:
         return (connections.bulk if self.definition.community else connections.copies)(node)
 
     async def open_on(self, link: Link, *, news: bool = False) -> CollectionState:
-        """Open the collection at the other end of a link."""
+        """Open the collection at the other end of a link.
+
+        `news` tells the peer to ask for this node's new release or decision. A peer that answers
+        `BEHIND` has lost its own newest release in a restore, and is sent this node's copy of it.
+        """
         applied = self.applied.get(link.peer, b"")
         is_ended = self.state.is_ended
         known = self.releases.get(link.peer)

@@ -239,6 +239,7 @@ class _Pictures:
         if len(picture) <= LEAF_BYTES:
             await reply.whole(headers, bytes(picture))
             return
+        # A large picture is sent in pieces, so that it is never copied whole.
         await reply.start({**headers, "Content-Length": str(len(picture))})
         await _write(reply, picture[:-LEAF_BYTES])
         await reply.end(bytes(picture[-LEAF_BYTES:]))
