@@ -31,7 +31,7 @@ def serve() -> None:
         except Undecodable:
             return b""
 
-    serve_jobs(Encode | Decode, run, (), for_chunks=True)
+    serve_jobs(Encode | Decode, run, (), reads_data_sets=False)
 
 
 if __name__ == "__main__":

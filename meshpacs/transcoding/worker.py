@@ -24,7 +24,7 @@ from typing import Any, BinaryIO
 import msgspec
 
 from meshpacs.common import limits
-from meshpacs.common.errors import Refused
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import DECODER_IDLE_S
 from meshpacs.dataset.character_sets import ESCAPES
 from meshpacs.transcoding import transfer_syntax
@@ -106,20 +106,21 @@ def serve_jobs(
     run: Run,
     imports: Sequence[str],
     *,
-    for_chunks: bool = False,
+    reads_data_sets: bool = True,
+    opens_connections: bool = False,
     idle_s: float = DECODER_IDLE_S,
 ) -> None:
     """Do jobs until standard input ends, or no job has come for `idle_s`.
 
-    `imports` are the modules that `run` would import late. A process `for_chunks` reads no data
-    sets.
+    `imports` are the modules that `run` would import late. Only a process that `reads_data_sets`
+    loads the decoders. One that `opens_connections` can open files, too.
     """
     jobs = sys.stdin.buffer
     answers = os.fdopen(os.dup(1), "wb", ANSWER_BUFFER_BYTES)
     null = os.open(os.devnull, os.O_WRONLY)
     for stream in (1, 2):
         os.dup2(null, stream)
-    memory = _prepare(imports, for_chunks=for_chunks)
+    memory = _prepare(imports, reads_data_sets=reads_data_sets, opens_connections=opens_connections)
     while _wait_for_job(jobs, idle_s) and (head := jobs.read(HEAD.size)):
         length, size = HEAD.unpack(head)
         job = msgspec.json.decode(jobs.read(length), type=job_type)
@@ -140,8 +141,8 @@ def _run(run: Run, memory: MemoryMeter, job: object, data: bytes) -> tuple[bool,
 
     try:
         return True, run(job, data, check)
-    except Refused as refusal:
-        message = str(refusal)
+    except LocalFault as fault:
+        message = str(fault)
     except MemoryError:
         message = "Decoding its pixels takes more memory than their size allows."
     return False, message.encode()[: limits.MAX_DECODER_ERROR_BYTES]
@@ -150,20 +151,22 @@ def _run(run: Run, memory: MemoryMeter, job: object, data: bytes) -> tuple[bool,
 # ---------------------------------------------------------------- limits of this process
 
 
-def _prepare(imports: Sequence[str], *, for_chunks: bool) -> MemoryMeter:
-    """Import everything, then forbid this process to open files, and lower its priority."""
+def _prepare(
+    imports: Sequence[str], *, reads_data_sets: bool, opens_connections: bool
+) -> MemoryMeter:
+    """Import everything, then limit what this process may open, and lower its priority."""
     import codecs
     import importlib
 
     decoders = (
         (*LATE_IMPORTS, *transfer_syntax.MODULES)
-        if transfer_syntax.installed() and not for_chunks
+        if transfer_syntax.installed() and reads_data_sets
         else ()
     )
     for name in ("select", "signal", *decoders, *imports):
         importlib.import_module(name)
     gc.freeze()  # or the collector would scan all modules again and again
-    if not for_chunks:
+    if reads_data_sets:
         from pydicom.charset import python_encoding
 
         for encoding in {*python_encoding.values(), *(codec for codec, _ in ESCAPES.values())}:
@@ -177,7 +180,8 @@ def _prepare(imports: Sequence[str], *, for_chunks: bool) -> MemoryMeter:
         import resource
 
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a core dump would have a patient's image
-        resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0))  # no further file or connection
+        if not opens_connections:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0))  # no further file or connection
     return memory
 
 

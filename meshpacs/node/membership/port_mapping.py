@@ -7,17 +7,21 @@ administrator has set `mesh.advertise`, asks nobody.
 import ipaddress
 import socket
 import struct
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 
 import trio
 
 from meshpacs.common.addresses import is_private, parse_address, write_address
-from meshpacs.common.errors import Unavailable
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
+from meshpacs.node.membership import upnp_worker
+from meshpacs.transcoding.worker_pool import EXIT_TIMEOUT_S, DecoderPool
 
 LEASE_S = 3600
 """The requested lease time. A mapping is renewed after half of the granted time (RFC 6886)."""
@@ -40,8 +44,7 @@ FIRST_WAIT_S = 0.25
 ATTEMPTS = 4
 """The number of NAT-PMP attempts. RFC 6886 says 9, which take two minutes."""
 
-UPNP_WAIT_MS = 2000
-"""Milliseconds to wait for routers to answer UPnP discovery."""
+UPNP_COMMAND = (sys.executable, "-P", "-m", upnp_worker.__name__)
 
 REMOVE_S = 1.0
 """Seconds that a stop of the node waits for the router."""
@@ -92,11 +95,12 @@ class PortMapping:
         mapping: _Mapping | None = None
         retry_s = RETRY_S
         outside = port
+        upnp = _UpnpClient()
         try:
             while True:
                 address = ""
                 try:
-                    mapping = await _map(port, outside)
+                    mapping = await _map(port, outside, upnp)
                 except Unavailable as refused:
                     mapping = None
                     self._note(refused.what)
@@ -115,6 +119,7 @@ class PortMapping:
                     self._address = address
                     await self._on_change(address)
                 if mapping is None:
+                    await upnp.end_process()
                     await trio.sleep(retry_s)
                     retry_s = min(2 * retry_s, RETRY_S)
                 else:
@@ -125,6 +130,8 @@ class PortMapping:
             if mapping is not None:
                 with trio.move_on_after(REMOVE_S, shield=True), suppress(Unavailable):
                     await mapping.remove()
+            with trio.move_on_after(EXIT_TIMEOUT_S, shield=True):
+                await upnp.end_process()
 
     def _note(self, answer: str) -> None:
         """Keep the router's answer, and log it if it is new."""
@@ -133,7 +140,7 @@ class PortMapping:
             log.info("port_mapping", answer=answer)
 
 
-async def _map(port: int, outside: int) -> _Mapping:
+async def _map(port: int, outside: int, upnp: "_UpnpClient") -> _Mapping:
     """Request a mapping by NAT-PMP, then by UPnP. `outside` is the previously granted port.
 
     Raises:
@@ -141,7 +148,7 @@ async def _map(port: int, outside: int) -> _Mapping:
     """
     gateway = _gateway()
     if not gateway and ROUTES.exists():
-        # UPnP would ask everybody on the local network, and its library writes errors to stderr.
+        # UPnP would ask everybody on the local network.
         raise Unavailable("This host's network has no router.")
     refusal: Unavailable | None = None
     if gateway:
@@ -150,7 +157,7 @@ async def _map(port: int, outside: int) -> _Mapping:
         except Unavailable as refused:
             refusal = refused
     try:
-        return await trio.to_thread.run_sync(_map_by_upnp, port, abandon_on_cancel=True)
+        return await upnp.map(port)
     except _NoAnswer as silent:
         raise (refusal or silent) from silent
 
@@ -245,40 +252,48 @@ async def _ask(asking: trio.socket.SocketType, request: bytes) -> bytes:
 # ---------------------------------------------------------------- UPnP
 
 
-def _map_by_upnp(port: int) -> _Mapping:
-    """Request the mapping by UPnP. It blocks, so call it in a thread."""
-    try:
-        import miniupnpc
-    except ImportError as error:
-        raise _NoAnswer("The router was not asked, because miniupnpc is missing.") from error
-    router = miniupnpc.UPnP()
-    router.discoverdelay = UPNP_WAIT_MS
-    # The library raises `Exception` with the router's message, or "Success" if there is none.
-    try:
-        router.discover()
-        router.selectigd()
-    except Exception as error:
-        raise _NoAnswer("No router answers that could forward a port.") from error
-    try:
-        host = router.externalipaddress()
-        _check_online(host)
-        add = partial(router.addportmapping, port, "TCP", router.lanaddr, port, "meshpacs", "")
+class _UpnpClient:
+    """Asks the router through a worker process.
+
+    The process stays while the port is mapped, so that a stop need not discover the router again.
+    """
+
+    def __init__(self) -> None:
+        self._pool = DecoderPool(UPNP_COMMAND)
+
+    async def map(self, port: int) -> _Mapping:
+        """Request or renew a mapping.
+
+        Raises:
+            Unavailable: the router refused or did not answer, or the process failed.
+        """
+        if find_spec("miniupnpc") is None:
+            raise _NoAnswer("The router was not asked, because miniupnpc is missing.")
         try:
-            add(LEASE_S)
-        except Exception:  # noqa: BLE001 - routers with only permanent leases answer 725, or 402
-            add(0)
-    except Unavailable:
-        raise
-    except Exception as error:
-        raise Unavailable(f"The router refused to forward a port: {error}.") from error
-    lease_s = LEASE_S
-    with suppress(Exception):  # not all routers tell what they have granted
-        lease_s = int(router.getspecificportmapping(port, "TCP")[4]) or LEASE_S
+            await self._run(upnp_worker.Discover())
+        except LocalFault as error:
+            raise _NoAnswer("No router answers that could forward a port.") from error
+        try:
+            host = await self._run(upnp_worker.GetAddress())
+            _check_online(host)
+            lease_s = int(await self._run(upnp_worker.AddMapping(port=port, lease_s=LEASE_S)))
+        except LocalFault as error:
+            raise Unavailable(f"The router refused to forward a port: {error}.") from error
+        return _Mapping(write_address(host, port), partial(self._remove, port), lease_s)
 
-    async def remove() -> None:
-        with suppress(Exception):  # a lease ends by itself
-            await trio.to_thread.run_sync(
-                router.deleteportmapping, port, "TCP", abandon_on_cancel=True
-            )
+    async def end_process(self) -> None:
+        """Free the process's memory. The next request starts another one."""
+        with trio.move_on_after(EXIT_TIMEOUT_S, shield=True):
+            await self._pool.close()
+        self._pool = DecoderPool(UPNP_COMMAND)
 
-    return _Mapping(write_address(host, port), remove, lease_s)
+    async def _remove(self, port: int) -> None:
+        with suppress(LocalFault):  # a lease ends by itself
+            await self._run(upnp_worker.RemoveMapping(port))
+
+    async def _run(self, job: upnp_worker.Job) -> str:
+        try:
+            answer = await self._pool.run(job, [])
+        except Unavailable as error:
+            raise Unavailable("The process that asks the router by UPnP has failed.") from error
+        return answer.decode(errors="replace")

@@ -7,8 +7,7 @@ import struct
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -19,7 +18,7 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.node.core import own_addresses as reachability
 from meshpacs.node.core.own_addresses import local_port_worker
 from meshpacs.node.membership import port_mapping
-from meshpacs.node.membership.port_mapping import NAT_PMP_PORT, PortMapping, _map_by_upnp
+from meshpacs.node.membership.port_mapping import NAT_PMP_PORT, PortMapping
 
 CLONE_NEWNET = 0x4000_0000
 ROUTER = "10.0.0.1"
@@ -51,15 +50,15 @@ def in_own_network(work):
 
 @pytest.fixture(autouse=True)
 def only_nat_pmp(monkeypatch, tmp_path):
-    """Never ask by UPnP, which is a thread of the library's."""
+    """Never ask by UPnP, which `test_upnp_worker.py` tests."""
 
-    def absent(_port):
+    async def absent(_client, _port):
         raise port_mapping._NoAnswer("No router answers that could forward a port.")
 
     routes = tmp_path / "route"
     routes.write_text(ROUTES)
     monkeypatch.setattr(port_mapping, "ROUTES", routes)
-    monkeypatch.setattr(port_mapping, "_map_by_upnp", absent)
+    monkeypatch.setattr(port_mapping._UpnpClient, "map", absent)
     monkeypatch.setattr(reachability, "own_addresses", lambda: (ROUTER,))
     monkeypatch.setattr(port_mapping, "FIRST_WAIT_S", 0.5)
 
@@ -142,38 +141,11 @@ def test_it_is_said_why_the_router_forwards_no_port(router, answer, monkeypatch)
             if router:
                 await nursery.start(serve, [], *router)
             with pytest.raises(Unavailable) as refused:
-                await port_mapping._map(7117, 7117)
+                await port_mapping._map(7117, 7117, port_mapping._UpnpClient())
             assert answer in refused.value.what
             nursery.cancel_scope.cancel()
 
     in_own_network(work)
-
-
-@pytest.mark.parametrize("outside", ["", "0.0.0.0"])
-def test_no_port_is_published_of_a_router_that_is_offline(outside, monkeypatch):
-    router = SimpleNamespace(
-        discover=lambda: 1, selectigd=lambda: "", externalipaddress=lambda: outside
-    )
-    monkeypatch.setitem(sys.modules, "miniupnpc", SimpleNamespace(UPnP=lambda: router))
-    with pytest.raises(Unavailable, match="no public address"):
-        _map_by_upnp(7117)
-
-
-@pytest.mark.parametrize(
-    ("granted_s", "asked", "lease_s"), [(0, [3600, 0], 3600), (90, [3600], 90)]
-)
-def test_a_router_of_upnp_may_shorten_the_lease_or_take_only_permanent_ones(
-    granted_s, asked, lease_s, monkeypatch
-):
-    router = Mock(lanaddr="10.0.0.2")
-    router.externalipaddress.return_value = "203.0.113.9"
-    router.getspecificportmapping.return_value = ("10.0.0.2", 7117, "meshpacs", True, granted_s)
-    if not granted_s:
-        router.addportmapping.side_effect = [Exception("OnlyPermanentLeasesSupported"), True]
-    monkeypatch.setitem(sys.modules, "miniupnpc", SimpleNamespace(UPnP=lambda: router))
-    mapping = _map_by_upnp(7117)
-    assert (mapping.address, mapping.lease_s) == ("203.0.113.9:7117", lease_s)
-    assert [call.args[-1] for call in router.addportmapping.call_args_list] == asked
 
 
 @pytest.mark.parametrize(
@@ -217,9 +189,9 @@ async def test_a_mapping_is_renewed_before_its_lease_ends_and_after_a_restart_of
 async def test_nobody_is_asked_in_a_network_without_a_router(monkeypatch):
     port_mapping.ROUTES.write_text("".join(ROUTES.splitlines(keepends=True)[:2]))
     monkeypatch.setattr(port_mapping, "_map_by_nat_pmp", None)
-    monkeypatch.setattr(port_mapping, "_map_by_upnp", None)
+    monkeypatch.setattr(port_mapping._UpnpClient, "map", None)
     with pytest.raises(Unavailable, match="has no router"):
-        await port_mapping._map(7117, 7117)
+        await port_mapping._map(7117, 7117, port_mapping._UpnpClient())
 
 
 @pytest.mark.parametrize("listening", ["127.0.0.1:7117", "[::1]:7117", "8.8.8.8:7117"])
