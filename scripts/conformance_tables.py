@@ -236,6 +236,7 @@ def _limits() -> Iterator[Row]:
         ("elements in a header", limits.MAX_HEADER_ELEMENTS),
         ("sequences within each other", limits.MAX_SEQUENCE_DEPTH),
         ("characters of a UID", limits.MAX_UID_CHARACTERS),
+        ("values in one key of a query, such as a list of UIDs", limits.MAX_VALUES_PER_KEY),
         ("compression ratio of deflate or zip, above 64 MiB", limits.MAX_COMPRESSION_RATIO),
         ("values in JSON or XML; an object or element counts as four", limits.MAX_PARSED_VALUES),
         ("parts or instances in one STOW-RS request", limits.MAX_STORED_PARTS),

@@ -47,7 +47,8 @@ separate_option = click.option(
     "--separate-practices/--one-organisation",
     "separate",
     default=None,
-    help="Whether other clinics read only the patients whom they name, or all studies of this one. "
+    help="Whether other clinics read only the patients whom they look up, "
+    "or all studies of this one. "
     "Default: as the invite says; for `init`, one organisation.",
 )
 
@@ -320,7 +321,7 @@ def _browsing_lines(home: Home) -> Lines:
 
     if (separate := is_separate_practice(home)) is not None:
         yield (
-            "Separate practices: other clinics read only the patients whom they name."
+            "Separate practices: other clinics read only the patients whom they look up."
             if separate
             else "One organisation: every member may list and read all studies of this clinic."
         )

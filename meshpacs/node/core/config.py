@@ -313,7 +313,7 @@ class Config(Frozen):
     readers_browse: Annotated[tuple[str, ...], Setting(
         "readers.browse", '["Clinic South"]',
         'Members that may list and read all studies of this clinic: "*" for all, or names or ids. '
-        "The others read only the patients whom they name.", kind="members",
+        "The others read only the patients whom they look up.", kind="members",
     )] = ("*",)
     readers_blocked: Annotated[tuple[str, ...], Setting(
         "readers.blocked", '["Clinic West"]',
