@@ -1,18 +1,16 @@
 """`meshpacs peers --watch` and `health --all --watch`: reports that are renewed until Ctrl-C."""
 
-import json
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-import click
 from rich.live import Live
 from rich.text import Text
 
 from meshpacs.admin_client.transport import Client
 from meshpacs.admin_client.wording import clock, count_studies, size, verdict_words
 from meshpacs.cli.clinic_health import clinics_table, other_problem_lines, own_problem_lines
-from meshpacs.cli.output import Json, console, is_for_script, text
+from meshpacs.cli.output import Json, console, is_for_script, print_json, text
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import typable
 from meshpacs.web.page.texts import texts_in
@@ -75,7 +73,7 @@ def _watch(
         for reading in readings:
             news = news_of(reading)
             if as_json:
-                click.echo(json.dumps(reading, ensure_ascii=False))
+                print_json(reading, indent=None)
             elif news != shown:
                 out.print(draw(reading, out.width), end="\n\n", soft_wrap=True)
             shown = news

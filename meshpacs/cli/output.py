@@ -143,9 +143,10 @@ def text(value: object, style: str = "") -> "Text":
     return Text(safe(typable(str(value))), style=style)
 
 
-def print_json(document: Json) -> None:
-    """Print one document for programs."""
-    click.echo(json.dumps(document, indent=2, ensure_ascii=False))
+def print_json(document: Json, *, indent: int | None = 2) -> None:
+    """Print one document for programs, with all control characters escaped."""
+    encoded = json.dumps(document, indent=indent, ensure_ascii=False)
+    click.echo(re.sub(r"[\x7f-\x9f]", lambda control: f"\\u{ord(control[0]):04x}", encoded))
 
 
 def indented(lines: Iterable[str]) -> Iterator[str]:

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from meshpacs import cli
 from meshpacs.cli.node_command import Answer, node_command
-from meshpacs.cli.output import Line, ask, print_lines, warning
+from meshpacs.cli.output import Line, ask, print_json, print_lines, warning
 
 SOURCES = {
     file: ast.parse(file.read_text(encoding="utf-8"))
@@ -92,7 +92,7 @@ def test_only_the_shell_prints_by_itself() -> None:
         if isinstance(node, ast.Call)
         and ast.unparse(node.func) in ("print", "click.echo", "click.secho", "click.confirm")
     }
-    assert printing == {"output.py", "main.py", "manual.py", "mesh_watch.py", "service.py"}
+    assert printing == {"output.py", "main.py", "manual.py", "service.py"}
 
 
 def test_no_generator_of_lines_is_called_without_being_read() -> None:
@@ -119,3 +119,8 @@ def test_the_example_for_contributors_is_the_real_code_in_at_most_30_lines() -> 
     route, command = blocks.values()
     assert re.search(r'"POST (\S+)"', route)[1] in command
     assert len(section.splitlines()) <= 30
+
+
+def test_json_escapes_control_characters_but_no_letters(capsys):
+    print_json({"name": "Mü\x1b\x9b"}, indent=None)
+    assert capsys.readouterr().out == '{"name": "Mü\\u001b\\u009b"}\n'
