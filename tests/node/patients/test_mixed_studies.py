@@ -2,14 +2,17 @@
 
 import random
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level
 from meshpacs.dataset.uids import PATIENT_ROOT_GET, STUDY_ROOT_MOVE
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.scp.sub_operations import MIXED
+from meshpacs.node.outgoing import instance_stream
 from meshpacs.node.patients.patients import MixedStudy
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.merge import merge
@@ -86,6 +89,26 @@ def test_neither_the_order_nor_the_holders_of_the_instances_matter(tmp_path, see
             assert found == {is_mixed(patients)}, patients
             verdicts |= found
     assert verdicts == {True, False}
+
+
+async def test_a_patient_counts_whose_image_arrives_while_a_retrieval_looks(monkeypatch):
+    entries = [SimpleNamespace(sop_uid="1"), SimpleNamespace(sop_uid="2")]
+    stored = iter([1, 2])  # the number of images here at each read
+
+    async def read(function):
+        await trio.lowlevel.checkpoint()
+        return function(next(stored))
+
+    stream = SimpleNamespace(
+        _executor=SimpleNamespace(read=read),
+        _fetch=SimpleNamespace(holdings={"Sued": entries[1:]}),
+        checked=SimpleNamespace(rows={"Sued": [IDA]}),
+        study=SimpleNamespace(
+            part=None, entries=lambda n: entries[:n], patients=lambda n: {*(ANNA, IDA)[:n]}
+        ),
+    )
+    monkeypatch.setattr(instance_stream, "patients_in_rows", set)
+    assert await instance_stream.InstanceStream.patients(stream) == {ANNA, IDA}
 
 
 async def verdicts_at(node, web, study, count):
