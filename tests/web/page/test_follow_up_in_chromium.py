@@ -54,6 +54,30 @@ def test_a_recent_possible_prior_stays_in_sight_and_is_decided_once_open(clinics
     expect(confirm).to_be_in_viewport(ratio=0.99)
 
 
+def test_a_small_phone_lists_priors_by_date_and_has_room_for_two_panes(clinics, open_page, study):
+    page = open_page(clinics[0], study, viewport={"width": 375, "height": 667})
+    page.locator(".timeline .more").click()
+    possible = page.get_by_text("possible prior")
+    assert possible.bounding_box()["y"] < page.get_by_text("2018-01-01").bounding_box()["y"]
+    possible.click()
+    page.get_by_role("button", name="Same patient").wait_for()
+    page.locator("#report-toggle").click()
+    page.get_by_text("No report yet").wait_for()
+    expect(page.locator("#report-panel")).to_be_in_viewport(ratio=0.99)
+    expect(page.locator(".picture")).to_have_count(2)
+    assert all(pane.bounding_box()["height"] >= 150 for pane in page.locator(".picture").all())
+
+
+def test_a_long_word_in_a_clinics_name_is_not_broken_without_a_hyphen(clinics, open_page):
+    page = open_page(clinics[0], "/mesh", viewport=PHONE)
+    height = page.locator(".diagram a.member b:visible").first.evaluate("""(name) => {
+        name.style.hyphens = "none";
+        name.firstChild.textContent = "Gemeinschaftspraxis";
+        return name.offsetHeight;
+    }""")
+    assert height == 17
+
+
 def test_a_priors_report_is_in_the_panel_until_it_is_closed_or_erased(clinics, open_page, tmp_path):
     today = Study(tmp_path)
     today.stack("CT", [1])

@@ -18,6 +18,7 @@ export function fold(timeline) {
   const isUnfolded = timeline.classList.contains("unfolded");
   const closed = [...strip.querySelectorAll("li")].filter((card) => !card.querySelector("[aria-current]"));
   const oldestFirst = closed.toSorted((one, other) => momentOf(one).localeCompare(momentOf(other)));
+  oldestFirst.forEach((card, index) => card.style.setProperty("--age-rank", String(closed.length - index)));
   const showCount = () => {
     const count = closed.filter((card) => !card.offsetParent).length;
     button.hidden = !isUnfolded && count === 0;
