@@ -3,7 +3,8 @@
 import re
 import sys
 import warnings
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import date, datetime
 from io import BytesIO
 from os import PathLike
@@ -41,7 +42,8 @@ def connect(home: str | PathLike[str] | None = None) -> "Node":
     Raises:
         LocalFault: no node runs there, or this user may not use it.
     """
-    return Node(Home(locate(None if home is None else Path(home)).absolute()))
+    with _python_remedies():
+        return Node(Home(locate(None if home is None else Path(home)).absolute()))
 
 
 class Node:
@@ -77,10 +79,8 @@ class Node:
             "ball": ttl,
             "dicom_json": True,
         }
-        try:
+        with _python_remedies():
             found = all_matches(self._client, body)
-        except LocalFault as error:
-            raise LocalFault(error.what, _in_python_syntax(error.mend)) from None
         members = found["report"]["members"]
         results = Results(
             map(_match, found["matches"]),
@@ -147,7 +147,9 @@ class Node:
             Unavailable: no clinic shows the study.
         """
         study_uid = _study_uid(study)
-        found = self._client.post("/v1/patients/priors", {"study_uid": study_uid}, answer_s=FIND_S)
+        body = {"study_uid": study_uid}
+        with _python_remedies():
+            found = self._client.post("/v1/patients/priors", body, answer_s=FIND_S)
         priors = [
             _prior(view)
             for view in found["studies"]
@@ -195,8 +197,22 @@ def _warn(sentences: Sequence[str]) -> None:
         warnings.warn(" ".join(sentences), IncompleteWarning, stacklevel=3)
 
 
+@contextmanager
+def _python_remedies() -> Iterator[None]:
+    """Reword the remedies of errors for a caller in Python."""
+    try:
+        yield
+    except (LocalFault, Unavailable) as error:
+        remedy = _in_python_syntax(error.mend)
+        if remedy == error.mend:
+            raise
+        raise type(error)(error.what, remedy) from None
+
+
 def _in_python_syntax(remedy: str) -> str:
-    """Replace the options of `meshpacs find` in a remedy by the arguments of `Node.find`."""
+    """Replace the commands' options and the page's list in a remedy by this client's calls."""
+    remedy = remedy.replace("--home chooses", "connect(home=FOLDER) chooses")
+    remedy = remedy.replace("Search for it in the list.", "Search for it with find().")
     return re.sub(r"--level (\w+)", lambda option: f'level="{option[1].lower()}"', remedy)
 
 

@@ -144,7 +144,7 @@ async def test_fetching_a_match_yields_only_its_series_or_image(mesh):
 
 
 async def test_errors_name_their_cause(mesh, tmp_path):
-    with pytest.raises(LocalFault, match="There is no node"):
+    with pytest.raises(LocalFault, match=r"(?s)There is no node.*connect\(home="):
         meshpacs.connect(tmp_path / "none")
     with pytest.raises(LocalFault, match="No node is running"):
         meshpacs.connect(create_home(tmp_path / "off").folder)
@@ -163,6 +163,8 @@ async def test_errors_name_their_cause(mesh, tmp_path):
             await call(node.find, **keys)
     with pytest.raises(Unavailable, match=STUDY):
         await call(node.fetch, STUDY)
+    with pytest.raises(Unavailable, match="Search for it with find"):
+        await call(node.priors, STUDY)
     with pytest.raises(LocalFault, match="No study is named"):
         node.fetch(np.array([STUDY, STUDY]))
 
