@@ -186,6 +186,8 @@ class RestoredHome(Component):
     # ------------------------------------------------------------ reports
 
     def problems(self) -> Iterator[Problem]:
+        if self._context.is_dedicated_relay:
+            return
         if self._context.home.restored.exists():
             yield Problem(
                 Health.DEGRADED,
@@ -209,7 +211,7 @@ class RestoredHome(Component):
 
     def risks(self) -> Iterator[Problem]:
         """The problems that need an administrator. `status` shows them, too."""
-        if awaited := self._awaited():
+        if (awaited := self._awaited()) and not self._context.is_dedicated_relay:
             yield Problem(
                 Health.DEGRADED,
                 "This node was restored or set back. It neither shares nor copies studies until it "

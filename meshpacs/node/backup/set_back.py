@@ -77,6 +77,8 @@ class SetBack(Component):
 
     def problems(self) -> Iterator[Problem]:
         """Report the lost period, but not while its acknowledgement would end a wait for notes."""
+        if self._context.is_dedicated_relay:
+            return
         if (period := self._file.now).since_s and not self._restored_home.is_waiting():
             now_us = self._context.clock.wall()
             since, until = (time_of(s * SECOND, now_us) for s in (period.since_s, period.until_s))

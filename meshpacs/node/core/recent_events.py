@@ -29,6 +29,9 @@ OF_USERS = frozenset({"fetch_done", "fetch_failed"})
 Replication fetches all day, so its events are not shown.
 """
 
+OBSERVED = frozenset({"member_silent", "member_missed", "member_back"})
+"""Events that no user causes, although the node may notice them during a user's request."""
+
 KEPT = 200
 """Maximum events that wait for the history to store them."""
 
@@ -58,7 +61,7 @@ def keep_recent(
     if name in SHOWN and is_news:
         fields = {key: _plain(value) for key, value in event.items() if key not in NOT_KEPT}
         at_us = wall_us()
-        user = str(_plain(acting_user().name))
+        user = "" if name in OBSERVED else str(_plain(acting_user().name))
         _events.append(RecentEvent(next(_numbers), name, at_us, fields, user))
     return event
 

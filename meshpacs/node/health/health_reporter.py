@@ -5,7 +5,7 @@ Both have the same verdicts on members. A study without a copy is a problem only
 
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from statistics import median
 
@@ -13,7 +13,7 @@ import trio
 
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.errors import MeshError
-from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.limits import MAX_PROBLEM_CODES
 from meshpacs.common.members import Role, version_number
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
@@ -62,6 +62,8 @@ class Assessment(Frozen):
     troubles: tuple[Problem, ...]
     kinds: ProblemKinds
     health: ClinicHealth
+    unwell: Mapping[NodeId, Verdict]
+    """The verdicts on members that are among the problems."""
 
 
 class HealthReporter(Component):
@@ -116,8 +118,20 @@ class HealthReporter(Component):
             last_image_s=self._received_us // (60 * SECOND) * 60,
             unsettled=tuple(unsettled_kinds(status, copies, now_us)),
         )
-        self.latest = Assessment(trio.current_time(), view.troubles, kinds, health)
+        unwell = {
+            member.node: member.verdict
+            for member in status.members
+            if member.finding.level is not Health.FINE
+        }
+        self.latest = Assessment(trio.current_time(), view.troubles, kinds, health, unwell)
         return view
+
+    async def is_outdated(self) -> bool:
+        """Whether the last report has a problem with a member whose verdict has changed since."""
+        if self.latest is None or not self.latest.unwell:
+            return False
+        verdicts = {peer.node: peer.verdict for peer in await self._status.peers()}
+        return any(verdicts.get(node) is not old for node, old in self.latest.unwell.items())
 
     def _read_figures(self) -> None:
         context = self._context

@@ -65,6 +65,9 @@ WITNESS_S = 2.0
 STOPPING_US = 2 * SECOND
 """A member that is heard this long after its `Goodbye` has started again."""
 
+REDIAL_US = 20 * SECOND
+"""Time after a relay's start in which its clinics dial it again. It cannot dial them."""
+
 _OF_DISK = {
     DiskState.STUCK: Condition.HUNG,
     DiskState.FULL: Condition.DISK_FULL,
@@ -334,6 +337,8 @@ class MemberMonitor(Component):
         context = self._context
         heard_us = engine.failure_detector.last_heard(node)
         heard_s = -inf if heard_us is None else context.clock.when(heard_us)
+        if now < REDIAL_US and heard_s < context.clock.when(0) and context.is_dedicated_relay:
+            return None, None
         if engine.failure_detector.silent(node) or (
             self._has_failed(node, heard_us)
             and node not in engine.peers

@@ -15,6 +15,7 @@ from meshpacs.common.limits import MAX_MONITORED_MEMBERS
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
+from meshpacs.mesh.protocol.messages import Condition
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.health.member_monitor import ANSWER_S, RECHECK_S, MemberMonitor
 from meshpacs.node.health.overlay import Groups, split_groups
@@ -99,6 +100,8 @@ class PathMonitor(Component):
         self.blocked = {node: path for node, path in self.blocked.items() if node in seen}
         for node, member in seen.items():
             waited_s = now_s - self._probed_s.get(node, -inf)
+            if member.condition is Condition.STOPPED:  # that explains a broken transfer
+                self._suspects.pop(node, None)
             if member.condition is None or member.condition in ABSENT:
                 continue  # a suspect is probed when it answers: lost packets can silence it
             if waited_s >= (PAUSE_S if node in self._suspects else RECHECK_S) and (

@@ -21,7 +21,7 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.protocol.query_traces import QueryTrace
-from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, WEEK, is_usual, unpack_hours
+from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, is_usual, unpack_hours
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.checks import CHECK_S, Report
@@ -48,7 +48,7 @@ from meshpacs.node.health.views import (
 )
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.relay_links import RelayLinks
-from meshpacs.node.replication.absences import expected_back_s
+from meshpacs.node.replication.absences import expected_back_s, has_learnt_hours
 from meshpacs.node.storage_commitment import GIVEN_UP, CommitmentStore, CommitmentsView
 
 SURVEY_S = 30.0
@@ -59,9 +59,6 @@ RELAYS_FOUND_US = 60_000_000
 
 ARCHIVE_S = 12.0
 """Seconds that the archive may take: less than a command's 15 s, to report a hanging disk."""
-
-LEARNING_S = WEEK * HOUR_S
-"""Seconds for which a new member's usual hours are not shown, because they are still a guess."""
 
 SHOWN_LOSSES = 10
 """Maximum studies with lost instances that `status` names."""
@@ -180,7 +177,7 @@ class StatusReporter(Component):
             back_us = expected_back_s(context, member, absent_hours) * SECOND
             last_on_s = seen.since_us // SECOND or wall_s
         published_for_s = min(max(last_on_s, away_until_s), LATEST_S)
-        has_hours = bool(member.hours) and wall_s - self._joined_s(node) >= LEARNING_S
+        has_hours = bool(member.hours) and has_learnt_hours(context, node)
         connection = None if seen.condition in ABSENT else meter.connection
         verdict, finding = judge(
             member, seen, context.clock.wall(), error=(error, remedy), relays=relays or third,
@@ -225,14 +222,8 @@ class StatusReporter(Component):
             expected_back_us=back_us if verdict in (Verdict.CLOSED, Verdict.AWAY) else 0,
             relays_lost=bool(seen.lost_relays),
             connection=connection,
+            issuer=context.roster.issuers.get(node, ""),
         )
-
-    def _joined_s(self, node: NodeId) -> int:
-        """When a member joined. The roster has no time for the first, so it takes the second's."""
-        roster = self._context.roster
-        own = roster.admission(node)
-        admissions = [own] if own else map(roster.admission, roster.members())
-        return min((admission.body.at_s for admission in admissions if admission), default=0)
 
     # ------------------------------------------------------------ this node
 

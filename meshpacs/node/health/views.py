@@ -120,6 +120,8 @@ class PeerView(VerdictView):
     """Whether this node needs one of the member's `relays`, and can reach none of them."""
     connection: Connection | None = None
     """The way of the newest link; None if there was none, or if the member is absent."""
+    issuer: str = ""
+    """Its Issuer of Patient ID; empty if it has published none."""
 
 
 class OverlayMemberView(Frozen):

@@ -18,7 +18,7 @@ from meshpacs.mesh.protocol.messages import Confirmation, ConfirmCopies
 from meshpacs.mesh.replication.coverage import Coverage, coverage_of, is_stop_believed, witnesses
 from meshpacs.mesh.replication.forecast import Shortfall, forecast, return_hour
 from meshpacs.mesh.replication.holder_sets import HolderSets
-from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, Attendance, unpack_hours
+from meshpacs.mesh.replication.presence import ALWAYS, HOUR_S, WEEK, Attendance, unpack_hours
 from meshpacs.node.core.checks import WEEKDAYS, day_of, time_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.confirmation_requests import ConfirmationRequests
@@ -34,6 +34,9 @@ SILENT_S = 30.0
 
 LATE_HOURS = 2
 """Usual hours that a member may have missed, and still be expected at its next opening."""
+
+LEARNING_S = WEEK * HOUR_S
+"""Seconds for which a new member's usual hours are still a guess."""
 
 LARGE_PERCENT = 20
 """Share of the studies from which a forecast gap is shown prominently."""
@@ -306,6 +309,9 @@ class Absences(Component):
         """Notes on the periods of the next week in which most studies will be out of reach."""
         context = self._context
         members = {n: self._attendance(m) for n, m in context.roster.members().items() if m.answers}
+        for node, attendance in members.items():
+            if not has_learnt_hours(context, node):
+                attendance.hours = ALWAYS  # only its announced absence counts
         stated = {node: statement for node in members if (statement := statement_of(context, node))}
         if context.node in members:
             found = forecast(context.node, stated, members, context.clock.wall_s() // HOUR_S)
@@ -344,6 +350,18 @@ class Absences(Component):
             )  # fmt: skip
             kind = ProminentNote if percent >= LARGE_PERCENT else Problem
             yield kind(Health.FINE, what, remedy)
+
+
+def has_learnt_hours(context: NodeContext, node: NodeId) -> bool:
+    """Whether a member joined long enough ago to know its usual hours.
+
+    The roster has no time for the first member, so it takes the second's.
+    """
+    roster = context.roster
+    own = roster.admission(node)
+    admissions = [own] if own else map(roster.admission, roster.members())
+    joined_s = min((admission.body.at_s for admission in admissions if admission), default=0)
+    return context.clock.wall_s() - joined_s >= LEARNING_S
 
 
 def expected_back_s(context: NodeContext, member: Member, absent_hours: int) -> int:

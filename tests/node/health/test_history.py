@@ -147,3 +147,10 @@ async def test_a_short_absence_is_an_event_only_without_a_stop_in_order(
         await nord.service.history.view()
     events = [each.name for each in (await nord.service.history.view()).events]
     assert events == (["member_back", "member_silent"] if condition is Condition.SILENT else [])
+
+
+async def test_a_members_return_is_not_attributed_to_the_user_who_looks(nord):
+    act_for(ActingUser("eva"))
+    for seen in [_off(nord.peer)] * OUTAGE_MINUTES + [nord.peer]:
+        nord.service.history.note_minute([seen])
+    assert [event.user for event in (await nord.service.history.view()).events] == ["", ""]

@@ -3,6 +3,7 @@
 from html import unescape
 
 import pytest
+import trio
 
 from meshpacs.cli.commands.ping import ping_lines
 from meshpacs.common.errors import LocalFault, Unavailable
@@ -175,3 +176,20 @@ async def test_only_crashes_make_a_clinic_unstable_which_outlasts_a_restart(clin
     await north.stop()
     await (await north.start()).history.load()
     await has_verdict(north, "East", Verdict.UNSTABLE if crashes else Verdict.ONLINE)
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+async def test_a_transfer_that_a_clean_stop_broke_off_causes_no_probe(tmp_path, is_clean):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        north = await mesh.founder("North")
+        east = await mesh.member("East", north)
+        node = east.context.node
+        await trio.sleep(5)
+        await (east.stop() if is_clean else cut_power(east))
+        await trio.sleep(5)
+        north.service.paths.note_failed_transfer(node)
+        await trio.sleep(1)
+        await east.start()
+        await trio.sleep(10)
+        peer = await has_verdict(north, "East", Verdict.ONLINE)
+        assert (peer.bytes_out < path_probe.BLOCKS[1]) is is_clean

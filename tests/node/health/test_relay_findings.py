@@ -13,6 +13,7 @@ from meshpacs.common.problems import Health
 from meshpacs.mesh.transport.link import Connection
 from meshpacs.mesh.transport.relay_quotas import Traffic
 from meshpacs.node.backup import backup
+from meshpacs.node.backup.heard_members import mark_unheard
 from meshpacs.node.health.views import Verdict
 from meshpacs.node.membership.relay_links import RelayTimes
 from tests.node.health.monitored_nodes import cut_power, has_verdict, quick_checks  # noqa: F401
@@ -148,3 +149,30 @@ async def test_a_relays_health_names_its_reached_limits_with_their_settings(tmp_
             assert refused in volume
             assert "relay.day_gib" in volume
             assert "relay.connections" in connections
+
+
+async def test_no_clinic_reports_a_relay_that_is_back(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        relay, north, south = await relayed_mesh(mesh)
+        await relay.stop()
+        await trio.sleep(30)
+        for clinic in (north, south):
+            assert (await clinic.service.health.report()).troubles
+        await relay.start()
+        for _ in range(20):
+            assert (await relay.service.health.report()).troubles == ()
+            await trio.sleep(0.25)
+        view = await north.service.clinics.ask()
+        assert view.own_troubles + view.troubles == ()
+
+
+async def test_a_restored_relay_reports_only_the_clinic_that_stays_away(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        relay, _, south = await relayed_mesh(mesh)
+        await relay.stop()
+        await cut_power(south)
+        mark_unheard(relay.home)
+        await relay.start()
+        await trio.sleep(30)
+        (problem,) = (await relay.service.health.report()).troubles
+        assert problem.what.startswith("South cannot be reached")

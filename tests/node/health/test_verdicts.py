@@ -84,7 +84,7 @@ async def _cause(verdict, nord, sued, patch, released):
             await membership.publish_hours(pack_hours(1 << tomorrow))
             await until(lambda: nord.context.roster.members()[sued.context.node].hours)
             assert not (await nord.service.status.peers())[0].usual_hours  # not in its first week
-            patch.setattr("meshpacs.node.health.status_reporter.LEARNING_S", 0)
+            patch.setattr("meshpacs.node.replication.absences.LEARNING_S", 0)
             await cut_power(sued)
         case Verdict.AWAY:
             await membership.announce_absence(clock.wall() + 86_400 * SECOND)

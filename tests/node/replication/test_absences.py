@@ -11,6 +11,7 @@ from meshpacs.common.members import Member
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
 from meshpacs.mesh.protocol.messages import ConfirmCopies
 from meshpacs.mesh.replication.holder_sets import HolderSets
+from meshpacs.mesh.replication.presence import ALWAYS, Attendance
 from meshpacs.node.replication import absences
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.statements import Statements, statement_of
@@ -302,3 +303,14 @@ async def test_a_stop_without_a_holder_does_not_wait_and_says_what_is_left(mesh)
     alone = await mesh.founder("North", **COPYING)
     await alone.take_in(mesh.folder / "in", {"1": study(1)})
     assert await alone.service.clean_stop.finish_copies() == 1
+
+
+async def test_the_forecast_ignores_the_hours_of_new_members(mesh, monkeypatch):
+    north, east, south = await three_clinics(mesh)
+    await south.take_in(mesh.folder / "in", {"1": study(1)})
+    await stop_cleanly(south, north, east)
+    hours = {"North": ALWAYS >> 1, "East": 1, "South": 1}
+    monkeypatch.setattr(absences, "_attendance", lambda member, _: Attendance(hours[member.name]))
+    assert list(north.service.absences.forecast()) == []
+    monkeypatch.setattr(absences, "LEARNING_S", 0)
+    assert "will be out of reach" in next(north.service.absences.forecast()).what
