@@ -409,14 +409,19 @@ def _amount(record: "BackupRecord") -> str:
 
 def _next_steps(home: Home, date: str) -> Lines:
     """Say what becomes of the decisions, orders and studies that are newer than the backup."""
+    from meshpacs.common.members import Role
     from meshpacs.node.backup.heard_members import CHECKLIST
     from meshpacs.node.core.init_join import read_stored_identity
 
     clinics = 1
     with suppress(MeshError):  # the damaged files were reported above
-        clinics = sum(
-            member.answers for member in read_stored_identity(home).roster.members().values()
-        )
+        stored = read_stored_identity(home)
+        members = stored.roster.members()
+        own = members.get(stored.identity.node)
+        if own is not None and own.role is Role.RELAY:
+            yield "Next: `meshpacs up` starts the relay. The clinics dial it at its former address."
+            return
+        clinics = sum(member.answers for member in members.values())
     if clinics > 1:
         yield FROM_OTHERS.format(date=date)
     else:

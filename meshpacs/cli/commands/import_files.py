@@ -13,6 +13,7 @@ from meshpacs.admin_client.transport import Client, NodeNotRunning
 from meshpacs.admin_client.wording import plural, size
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import Json, Line, Lines, listed, progress_text, warning
+from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError, Refused
 from meshpacs.node.core.home import Home
 
@@ -61,6 +62,8 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
         return
     from meshpacs.cli.imported_decisions import ImportedDecisions
 
+    if issuer:
+        yield from _issuer_warnings(home, issuer)
     decisions = ImportedDecisions(home, paths, issuer)
     yield from decisions.warnings()
     decisions.check()
@@ -240,6 +243,38 @@ def _offline_events(importing: "OfflineImport", home: Home) -> Iterator[Json]:
     if summary["stored"] and _may_have_members(home):
         summary["awaits_start"] = True
     yield {"event": "imported", **summary}
+
+
+def _issuer_warnings(home: Home, given: str) -> Lines:
+    """Warn if `--issuer` has a member's name instead of its Issuer of Patient ID."""
+    try:
+        issuers = _member_issuers(home)
+    except MeshError:  # the import reports it if it matters
+        return
+    if given in issuers.values():
+        return
+    for name, issuer in issuers.items():
+        if issuer and name.casefold() == given.casefold():
+            yield warning(
+                f"The member {name} has the issuer {issuer}. With the issuer {given}, these "
+                "patients count as different from its own. For its images, use "
+                f"--issuer {quoting.quote(issuer)}."
+            )
+
+
+def _member_issuers(home: Home) -> dict[str, str]:
+    """The other members' Issuers of Patient ID, by name."""
+    with suppress(NodeNotRunning):
+        peers = Client(home).get("/v1/peers")["peers"]
+        return {peer["name"]: peer.get("issuer", "") for peer in peers}
+    from meshpacs.node.core.init_join import read_stored_identity
+
+    stored = read_stored_identity(home)
+    return {
+        member.name: stored.roster.issuers.get(node, "")
+        for node, member in stored.roster.members().items()
+        if node != stored.identity.node
+    }
 
 
 def _may_have_members(home: Home) -> bool:

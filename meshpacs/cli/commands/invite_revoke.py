@@ -152,14 +152,19 @@ def revoke(who: str, *, yes: bool, home: Home) -> Output:
     """
     client = Client(home)
     yield from restore_warning(home)
+    relays = {peer["node"] for peer in client.get("/v1/peers")["peers"] if peer["role"] == "relay"}
     if not yes:
         look = client.post("/v1/retire", {"who": who}, answer_s=FIND_S)
-        question = f"Remove {who} from the mesh? It keeps the studies that it has fetched."
-        ask(question, *_only_there_lines(look))
+        if look["node"] in relays:
+            ask(f"Remove {who} from the mesh? Clinics behind routers then need another relay.")
+        else:
+            question = f"Remove {who} from the mesh? It keeps the studies that it has fetched."
+            ask(question, *_only_there_lines(look))
     revoked = client.post("/v1/revoke", {"who": who})
     yield Answer(revoked)
     yield f"{_with_id(revoked)} is no longer a member."
-    yield _offer_handover(revoked)
+    if revoked["node"] not in relays:
+        yield _offer_handover(revoked)
 
 
 def _offer_handover(member: Json) -> str:

@@ -401,7 +401,7 @@ def test_a_wrong_duration_is_refused(node: Served, duration: str) -> None:
 
 def test_revoke_asks_for_confirmation(node: Served) -> None:
     assert node.run("revoke", "Süd", answer="n\n").exception is not None
-    assert node.mesh.asked == [("retire", "Süd", False)]  # which changes nothing
+    assert node.mesh.asked[-1] == ("retire", "Süd", False)  # which changes nothing
     assert "Süd (0b0b0b0b) is no longer a member." in node.run("revoke", "Süd", "--yes").stdout
     assert json.loads(node.run("revoke", "Süd", "--yes", "--json").stdout)["name"] == "Süd"
 
@@ -826,7 +826,7 @@ def test_retire_does_not_advise_to_revoke_a_clinic_with_unreleased_studies(node:
 
 def test_revoke_names_the_studies_that_would_be_lost(node: Served) -> None:
     assert STUDY in node.run("revoke", "Süd", answer="y\n").stderr
-    assert node.mesh.asked == [("retire", "Süd", False), ("revoke", "Süd")]
+    assert node.mesh.asked[-2:] == [("retire", "Süd", False), ("revoke", "Süd")]
 
 
 def test_token_add_prints_the_token_alone(node: Served) -> None:

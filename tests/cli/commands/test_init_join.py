@@ -162,3 +162,34 @@ def test_a_relay_joins_through_a_tunnel_and_join_tells_an_existing_node_of_it(tm
         with up(south):
             update = meshpacs(south, *again, "--json").json
         assert (update["created"], update["members"], update["new_members"]) == (False, 3, [])
+
+
+@pytest.mark.expensive
+@pytest.mark.live
+def test_restore_and_revoke_give_no_advice_about_a_relays_studies(tmp_path):
+    north, relay, backup = (tmp_path / name for name in ("north", "relay", "backup"))
+    meshpacs(north, *INIT)
+    with up(north):
+        invite = meshpacs(north, "invite", "--local", "--role", "relay", "--json").json["text"]
+        meshpacs(relay, "join", invite, "--name", "Relay", *ANYWHERE)
+        with up(relay):
+            meshpacs(relay, "backup", str(backup))
+        assert meshpacs(north, "revoke", "Relay", "--yes").out.endswith("no longer a member.\n")
+    restored = meshpacs(tmp_path / "new", "restore", str(backup))
+    assert "starts the relay" in restored.out
+    assert "modalities" not in restored.out
+
+
+@pytest.mark.expensive
+@pytest.mark.live
+def test_an_import_under_a_members_name_names_its_issuer(tmp_path):
+    north, south = (tmp_path / name for name in ("north", "south"))
+    meshpacs(north, *INIT, "--issuer", "N-1")
+    with up(north):
+        invite = meshpacs(north, "invite", "--local", "--json").json["text"]
+        meshpacs(south, "join", invite, "--name", "South", *ANYWHERE)
+    imported = meshpacs(south, "import", str(CT), "--issuer", "north")
+    assert (imported.code, "use --issuer N-1." in imported.err) == (0, True)
+    with up(south):
+        assert "use --issuer N-1." in meshpacs(south, "import", str(CT), "--issuer", "North").err
+    assert "The member" not in meshpacs(south, "import", str(CT), "--issuer", "N-1").err
