@@ -53,6 +53,7 @@ OF_KNEE, REVISION = replace(FINAL, document_uid=KNEE), {"is_revision": True}
         (new(), [DRAFT], {"beside": ["draft"]}, "final", ""),
         (new(), [FINAL, ADDED], {}, "final", "final"),
         (new(), [ADDED], {"has_number": True}, "final", "added"),
+        (new("preliminary", 1, is_addendum=True), [ADDED], {}, "outdated", ""),
         (new(), [UNNUMBERED], {}, "final", "old"),
         (new(), [replace(FINAL, source=ReportSource.SIGNED)], {}, "final", ""),
         (new(), [replace(FINAL, signed_us=2 * MIDNIGHT_US)], {}, "final", "final"),
