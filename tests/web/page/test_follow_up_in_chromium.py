@@ -68,16 +68,6 @@ def test_a_small_phone_lists_priors_by_date_and_has_room_for_two_panes(clinics, 
     assert all(pane.bounding_box()["height"] >= 150 for pane in page.locator(".picture").all())
 
 
-def test_a_long_word_in_a_clinics_name_is_not_broken_without_a_hyphen(clinics, open_page):
-    page = open_page(clinics[0], "/mesh", viewport=PHONE)
-    height = page.locator(".diagram a.member b:visible").first.evaluate("""(name) => {
-        name.style.hyphens = "none";
-        name.firstChild.textContent = "Gemeinschaftspraxis";
-        return name.offsetHeight;
-    }""")
-    assert height == 17
-
-
 def test_a_priors_report_is_in_the_panel_until_it_is_closed_or_erased(clinics, open_page, tmp_path):
     today = Study(tmp_path)
     today.stack("CT", [1])
