@@ -482,7 +482,9 @@ class FakeNodeService:
     def former_ids(self) -> FormerIds:
         return FormerIds(self.patients.links.survivors, lambda _: ())
 
-    async def find_quickly(self, query: Query, *, local_only: bool = False, **_) -> QueryResult:
+    async def find_quickly(
+        self, query: Query, *, local_only: bool = False, names_patient: bool = False
+    ) -> QueryResult:
         async with self.find(query, None, local_only=local_only) as finding:
             return await finding.result()
 
