@@ -3,7 +3,7 @@
 import re
 
 from meshpacs import __version__
-from tests.releases import CHANGES, COMMITS
+from tests.releases import CHANGES, COMMITS, PROJECT
 
 VERSIONS = re.findall(r"^## (\S+)", CHANGES, re.MULTILINE)
 
@@ -16,3 +16,8 @@ def test_the_changes_begin_with_the_present_version_and_it_is_the_highest():
 
 def test_the_table_of_releases_lacks_at_most_the_present_version():
     assert list(COMMITS) in (VERSIONS, VERSIONS[1:])
+
+
+def test_the_conformance_statement_names_the_present_version():
+    statement = (PROJECT / "docs" / "conformance.md").read_text(encoding="utf-8")
+    assert f"This statement is for meshpacs {__version__}," in statement
