@@ -292,7 +292,7 @@ def _curve(
     axes.errorbar(
         curve.x,
         values,
-        yerr=[values - lows, highs - values],
+        yerr=np.array([values - lows, highs - values]),
         color=ink,
         linestyle=line if curve.joined and len(values) > 1 else "none",
         marker=marker(number),

@@ -200,7 +200,8 @@ def encoded(rows: Any, form: Format) -> bytes:
     """The content of a table's file."""
     buffer = io.BytesIO()
     if form == "csv":
-        pyarrow.csv.write_csv(rows, buffer)
+        # pyarrow 18 writes the header twice if the table's first chunk is empty.
+        pyarrow.csv.write_csv(rows.combine_chunks(), buffer)
     else:
         pyarrow.parquet.write_table(rows, buffer, compression="zstd")
     return buffer.getvalue()
