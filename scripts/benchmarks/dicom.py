@@ -62,7 +62,8 @@ STORE, STORE_PARALLEL = "C-STORE, 1 association", f"C-STORE, {ASSOCIATIONS} asso
 GET, MOVE, FIND = "C-GET", "C-MOVE", f"C-FIND while {ASSOCIATIONS} associations store, p95"
 FIRST_IMAGE, REPLICATED = "first image by C-GET", "C-STORE with replication"
 COLD, REMOTE = "C-GET from the disk", "C-GET from another clinic"
-GOALS = {GET: at_least(1.1), COLD: at_least(1), REMOTE: at_least(0.65), STORE: at_least(0.85)}
+GOALS = {GET: at_least(1.1), STORE: at_least(0.85)}
+"""`COLD` and `REMOTE` have none: the node verifies each image there, and Orthanc does not."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,7 +38,8 @@ def bench(context: BenchmarkContext) -> list[Figure]:
     how = f"per instance; {series.describe(count)}"
     storing = Comparison("C-STORE with a cache of a tenth", count, how, {LOCAL: at_least(0.8)})
     uploading = Comparison("the same until all is uploaded and read back", count, how, {})
-    reading = Comparison("WADO-RS, not cached", count, how, {PLAIN: at_least(0.7)})
+    # No goal: unlike boto3, the node decrypts, verifies and caches each image.
+    reading = Comparison("WADO-RS, not cached", count, how, {})
     with context.temporary_folder("s3") as folder, ExitStack() as stack:
         try:
             server = stack.enter_context(seaweedfs(folder / "store"))

@@ -111,7 +111,8 @@ def _samples(context: BenchmarkContext, folder: Path) -> Iterator[Sample]:
     def ct_of(images: int) -> tuple[Study, Path]:
         return study_of(islice(cycle(ct.read()), ct.count(context.size(images, 8))))
 
-    yield Sample(ct.name, *ct_of(IMAGES), {DEFAULT: 2.6, PIXEL: 4.5}, {DEFAULT: 1, PIXEL: 1.8})
+    # `pixel` has no goal for the CT, because the speed of a core limits its JPEG-LS.
+    yield Sample(ct.name, *ct_of(IMAGES), {DEFAULT: 2.6, PIXEL: None}, {DEFAULT: 1, PIXEL: None})
     patterns = ("693_UNC?.dcm", "MR2_J2KR.dcm") if context.quick else ("*UN[CI]*", "*J2KR*")
     mixed = study_of(_pydicom_data(patterns[0]))
     yield Sample("pydicom-data", *mixed, {DEFAULT: 1.9, PIXEL: 2.6}, once=True)

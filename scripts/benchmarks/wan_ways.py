@@ -54,7 +54,7 @@ class Sample:
     folder: Path
     goals: dict[str, float | None]
     """The installations that send it, and how many times as good as plain TCP."""
-    peer_goals: dict[str, float] = field(default_factory=dict)
+    peer_goals: dict[str, float | None] = field(default_factory=dict)
     """How many times as fast as the faster peer. Without any, the peers do not send it."""
     round_trip_ms: int = ROUND_TRIP_MS
     loss: float = 0.0

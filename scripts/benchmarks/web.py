@@ -129,8 +129,6 @@ class _Rows:
         return f"{sample.series.name}{'' if sample in self._usual else ', small'}, {row}"
 
     def _goals(self, row: str, sample: Sample) -> dict[str, Goal]:
-        if row == COLD:
-            return {ORTHANC: at_least(1)}
         if row not in {SERIES, METADATA}:
             return {}
         lead = 1.3 if row == SERIES and sample in self._usual else 1
@@ -160,7 +158,12 @@ class _Rows:
                     drop_from_page_cache(*files[server.name])
                 with comparison.measure(server.name, server.pid):
                     server.get(*request)
-        return comparison.figures() + (_cost_of_check(name, comparison) if row == STUDY else [])
+        figures = comparison.figures()
+        if row == STUDY:
+            # A check's work at the other nodes, which share the cores, shows in a small study.
+            goal = AS_IF_ALONE if sample in self._usual else None
+            figures += _cost_of_check(name, comparison, goal)
+        return figures
 
     def _after_pause(self, row: str, peer: Orthanc) -> list[Figure]:
         sample, pause_s = self._small[0], 0 if self._context.quick else PAUSE_S
@@ -182,7 +185,7 @@ class _Rows:
             for server in in_turn([*self._nodes.values()], number):
                 with comparison.measure(server.name, server.pid):
                     server.get(*_request(SERIES, sample))
-        return comparison.figures() + _cost_of_check(name, comparison)
+        return comparison.figures() + _cost_of_check(name, comparison, goal=None)
 
     def _first_image(self) -> list[Figure]:
         sample = self._small[0]
@@ -224,11 +227,11 @@ def _request(row: str, sample: Sample, images: range = range(1)) -> tuple[list[s
     return [f"{series}/instances/{uid}/{end}" for uid in uids], accept, 200 * len(images)
 
 
-def _cost_of_check(name: str, comparison: Comparison) -> list[Figure]:
+def _cost_of_check(name: str, comparison: Comparison, goal: Goal | None) -> list[Figure]:
     """A request that asks the other clinics may take one round trip more."""
     ours, alone = comparison.elapsed_ms(NODE), comparison.elapsed_ms(LONE)
     rest = [each - 1000 * ROUND_TRIP_S for each in ours]
     return [
         difference(f"{name}: delay", ours, alone),
-        ratio(f"{name}: time of {NODE} less a round trip : {LONE}", rest, alone, AS_IF_ALONE),
+        ratio(f"{name}: time of {NODE} less a round trip : {LONE}", rest, alone, goal),
     ]

@@ -58,6 +58,6 @@ def test_each_sample_is_compared_with_plain_tcp_on_the_same_line(tmp_path: Path)
     figures = {figure.name: figure for figure in wan.bench(context)}
     assert figures["generated CT: plain TCP"].median > 8 * 0.524 * 8 / wan.MBIT
     ratios = [figure for name, figure in figures.items() if name.endswith(" : plain TCP")]
-    assert sum(figure.goal is not None for figure in ratios) == 7
+    assert sum(figure.goal is not None for figure in ratios) == 6
     assert figures[f"generated MR, fewer bytes: {wan.DEFAULT} : plain TCP"].median > 4
     assert {"1 % loss : no loss", "1 % loss: without BBR : one link"} <= figures.keys()
