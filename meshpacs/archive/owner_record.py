@@ -218,8 +218,8 @@ class OwnerRecord:
         table = TABLES[name]
         key = table.key
         query = f"SELECT {key} FROM {table.keys_from} WHERE {key} > ? ORDER BY 1 LIMIT 1 OFFSET ?"  # noqa: S608
-        last: str | bytes
-        (last,) = self._index.fetch_one(query, after, table.step_rows) or (AFTER_ALL,)
+        found = self._index.fetch_one(query, after, table.step_rows)
+        last: str | bytes = found[0] if found else AFTER_ALL
         query = f"SELECT {key}, {table.compared} FROM ({{}}) WHERE {key} > ? AND {key} <= ?"  # noqa: S608
         indexed = self._index.fetch_all(query.format(table.source), after, last)
         if differing := {*indexed} ^ {*self._rows(query.format(name), after, last)}:

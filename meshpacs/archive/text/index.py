@@ -319,7 +319,7 @@ class TextIndex:
                     if "text" in states:
                         index.outdated.setdefault(study, 0)
                     if "archive" in states:
-                        pending[study] = states["archive"][2]
+                        pending[study] = int(states["archive"][2])
         self._position = position
         self._pending = pending
 

@@ -114,7 +114,8 @@ def _lines(view: Json) -> Lines:
     for study in view["studies"]:
         patient = person_name(study["patient_name"])
         yield f"Study {study['study_uid']} {patient} {study['description']}"
-    for message in (view | {"at_us": view["sent_us"], "reports": ()}, *view["answers"]):
+    question: Json = view | {"at_us": view["sent_us"], "reports": ()}
+    for message in (question, *view["answers"]):
         yield f"{message['user']}, {clock(message['at_us'])}:"
         yield from (f"  {line}" for line in message["text"].splitlines())
         yield from listed(

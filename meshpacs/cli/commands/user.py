@@ -7,7 +7,7 @@ import click
 from meshpacs.admin_client.wording import day
 from meshpacs.cli.node_command import Answer, Output, home_command
 from meshpacs.cli.options import if_missing_option
-from meshpacs.cli.output import ask_secret
+from meshpacs.cli.output import Json, ask_secret
 from meshpacs.cli.tables import Table
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
@@ -87,7 +87,7 @@ def list_(home: Home) -> Output:
     from meshpacs.web.users import read_users
 
     keys = ("name", "role", "created_us", "signs_as")
-    users = [
+    users: list[Json] = [
         {key: getattr(account, key) for key in keys}
         | {"second_factor": _factor_state(home, account)}
         for account in read_users(home.users_file)

@@ -222,7 +222,10 @@ class MigrationStore(SqliteStore):
             uid,
             AT_ONCE,
         )
-        return [(*row[:4], from_stored(row[4])) for row in rows]
+        return [
+            (study_uid, date, state, instances, from_stored(reason))
+            for study_uid, date, state, instances, reason in rows
+        ]
 
     # ------------------------------------------------------------ remarks
 

@@ -118,7 +118,8 @@ def _stored_values(frame: NDArray[Any], first_bit: int, bits: int) -> NDArray[An
     if above <= 0 and not first_bit:
         return frame
     # Shifting a signed number to the right keeps its sign.
-    return (frame << max(0, above)) >> (allocated - bits)
+    stored: NDArray[Any] = (frame << max(0, above)) >> (allocated - bits)
+    return stored
 
 
 def _eight_bits(samples: NDArray[Any], bits: int) -> Pixels:

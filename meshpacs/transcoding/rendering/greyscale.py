@@ -96,7 +96,8 @@ class _Mapping:
         ):
             shown = 1 - shown
         shown = np.where(_padding(image, values) | np.isnan(shown), 0, shown)
-        return np.floor(shown * 255 + 0.5).astype(np.uint8)
+        rounded: Values = np.floor(shown * 255 + 0.5)
+        return rounded.astype(np.uint8)
 
     def _measured(self, values: Values) -> Values:
         """Apply the modality LUT or rescaling (PS3.3 C.11.1)."""
@@ -163,7 +164,9 @@ def _apply_window(values: Values, window: Window) -> Values:
     center, width = window.center, window.width
     match window.function:
         case "SIGMOID":
-            return 1 / (1 + np.exp(np.clip(-4 * (values - center) / width, -500, 500)))
+            exponent = np.clip(-4 * (values - center) / width, -500, 500)
+            shown: Values = 1 / (1 + np.exp(exponent))
+            return shown
         case "LINEAR_EXACT":
             return np.clip((values - center) / width + 0.5, 0, 1)
         case "LINEAR" if width <= 1:

@@ -132,7 +132,8 @@ def components(csr: Csr) -> Int64s:
 
 def edge_keys(size: int, one: Int64s, other: Int64s) -> Int64s:
     """Encode each undirected edge among `size` nodes as a single integer."""
-    return np.minimum(one, other) * size + np.maximum(one, other)
+    keys: Int64s = np.minimum(one, other) * size + np.maximum(one, other)
+    return keys
 
 
 def first_occurrences(numbers: Int64s) -> Bools:

@@ -383,9 +383,9 @@ class Scenario:
             tree["mesh"]["topology"] = {"kind": "regular"}  # the default of release 0.2.0
         if values.get("fidelity", self.fidelity) != self.fidelity:
             # The other fidelity's strategy of this name may lack keys that nobody has set.
-            for field in fields(self.search):
-                if getattr(self.search, field.name) == field.default:
-                    tree["search"].pop(field.name, None)
+            for key in fields(self.search):
+                if getattr(self.search, key.name) == key.default:
+                    tree["search"].pop(key.name, None)
         dotted_keys.set_values(Scenario, tree, dotted_keys.as_tables(Scenario, values))
         return tree
 

@@ -417,11 +417,11 @@ def test_opening_an_archive_makes_all_subfolders_durable(tmp_path: Path) -> None
     for _ in range(2):  # existing ones, too: a killed process may not have made them durable
         synced.clear()
         with Archive.open(tmp_path, sync=sync):
-            for store in (tmp_path / "blobs", tmp_path / "fetched"):
-                assert sorted(shelf.name for shelf in store.iterdir()) == [
+            for folder in (tmp_path / "blobs", tmp_path / "fetched"):
+                assert sorted(shelf.name for shelf in folder.iterdir()) == [
                     f"{number:02x}" for number in range(256)
                 ]
-                assert (store.stat().st_ino, store.stat().st_nlink) in synced
+                assert (folder.stat().st_ino, folder.stat().st_nlink) in synced
 
 
 def test_an_instance_is_durable_when_commit_returns(tmp_path: Path) -> None:
