@@ -32,9 +32,14 @@ from tests.skips import SkippedTests
 from tests.stall_free_clock import StallFreeClock
 
 # How quick a machine is says nothing about a rule: no test may fail because another program took
-# the processor while its examples were drawn.
+# the processor while its examples were drawn. Where the variable CI is set, Hypothesis would
+# derandomize by default, and so ignore the seed that scripts/check gives it.
 settings.register_profile(
-    "meshpacs", deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True
+    "meshpacs",
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    print_blob=True,
+    derandomize=False,
 )
 settings.load_profile("meshpacs")
 
