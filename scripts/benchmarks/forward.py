@@ -20,7 +20,6 @@ from benchmarks.measurement import (
     settle_system,
     under,
     wait_idle,
-    wait_settled,
 )
 from benchmarks.startup_memory import resident_mb
 from meshpacs.common.clock import wall_us
@@ -79,7 +78,7 @@ def _sending(context: BenchmarkContext, folder: Path) -> list[Figure]:
         studies = peer.ask("/studies")
         if not context.quick:
             _wait(lambda: holder.client().get("/v1/copies")["held"], pause_s=2)
-        _settle(context, node, holder)
+        context.settle(node, holder)
 
         def forward(rule: str) -> None:
             node.client().post("/v1/forwarding/retry", {"name": rule, "study_uid": study.uid})
@@ -151,7 +150,7 @@ def _large_archive(context: BenchmarkContext, folder: Path) -> list[Figure]:
 
 def _idle_ms(context: BenchmarkContext, *nodes: NodeProcess) -> list[list[float]]:
     """Each node's milliseconds of processor time per second, in each round."""
-    _settle(context, *nodes)
+    context.settle(*nodes)
     seconds, used = 0.1 if context.quick else IDLE_S, [list[float]() for _ in nodes]
     for _ in range(context.rounds):
         before = [processor_s(node.pid) for node in nodes]
@@ -211,11 +210,6 @@ def _server(name: str, node: NodeProcess) -> Server:
 def _view(node: NodeProcess, rule: str = "rule-0") -> Json:
     view: Json = node.client().get(f"/v1/forwarding?name={rule}")["rules"][0]
     return view
-
-
-def _settle(context: BenchmarkContext, *nodes: NodeProcess) -> None:
-    if not context.quick:
-        wait_settled(*(node.pid for node in nodes))
 
 
 def _wait(condition: Callable[[], object], pause_s: float = 0.01) -> None:

@@ -21,7 +21,7 @@ from typing import Any, Self
 
 from testbed.grown_mesh import STUDIES
 from testbed.images import Study
-from testbed.nodes import processor_s
+from testbed.nodes import NodeProcess, processor_s
 from testbed.series import Series, from_folder, generated_ct, generated_mr
 
 Json = dict[str, Any]
@@ -185,6 +185,12 @@ class BenchmarkContext:
     def size(self, full: int, quick: int) -> int:
         """The number for a full or a quick run."""
         return quick if self.quick else full
+
+    def settle(self, *nodes: NodeProcess) -> None:
+        """Wait until the nodes have finished their background work. A quick run does not wait."""
+        if not self.quick:
+            self.say("waiting until the nodes are idle")
+            wait_settled(*(node.pid for node in nodes))
 
     @contextmanager
     def temporary_folder(self, name: str) -> Iterator[Path]:

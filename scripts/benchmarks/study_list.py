@@ -12,15 +12,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlencode
 
-from benchmarks.measurement import (
-    BenchmarkContext,
-    Figure,
-    Stopwatch,
-    Unmeasurable,
-    ratio,
-    under,
-    wait_settled,
-)
+from benchmarks.measurement import BenchmarkContext, Figure, Stopwatch, Unmeasurable, ratio, under
 from benchmarks.query import use_archives
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
@@ -60,7 +52,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
         for number, archive in enumerate(archives):
             fill_index(archive, number * NODE_STUDIES, studies)
         with mesh(folder, CLINICS, partial(_prepare, archives)) as nodes:
-            _settle(context, nodes)
+            context.settle(*nodes)
             user = User(nodes[0])
             user.ask("/studies", {"sort": "-date"})  # warms up
 
@@ -123,7 +115,7 @@ def bench_practices(context: BenchmarkContext) -> list[Figure]:
         context.temporary_folder_in_memory("practices") as folder,
         mesh(folder, 2, prepare) as nodes,
     ):
-        _settle(context, nodes)
+        context.settle(*nodes)
         user = User(nodes[0])
         separate(is_on=True)
         for match in nodes[1].ask("/v1/find", {"scope": "local", "limit": grants})["matches"]:
@@ -159,13 +151,6 @@ def _prepare(archives: Sequence[Path], nodes: Sequence[NodeProcess]) -> None:
     for node in nodes:
         node.configure("copies.least", 0)
         node.configure("search.text", value=False)  # its indexing would run meanwhile
-
-
-def _settle(context: BenchmarkContext, nodes: Sequence[NodeProcess]) -> None:
-    """Wait for the work after a first start with filled indexes, such as indexing their names."""
-    if not context.quick:
-        context.say("waiting until the nodes are idle")
-        wait_settled(*(node.pid for node in nodes))
 
 
 @dataclass(frozen=True, slots=True)
