@@ -1,11 +1,11 @@
 """The order of the test files, and the report of what they have cost."""
 
-import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
+
+from tests.nested_pytest import nested_environment
 
 pytestmark = pytest.mark.release
 
@@ -41,10 +41,8 @@ def report(tmp_path_factory) -> list[list[str]]:
     folder = tmp_path_factory.mktemp("costs")
     for name, text in FILES.items():
         (folder / name).write_text(text)
-    alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
-    environment = os.environ | alone | {"PYTHONPATH": str(Path(__file__).parents[1])}
     printed = subprocess.check_output(
-        [sys.executable, "-c", MAIN], cwd=folder, env=environment, text=True
+        [sys.executable, "-c", MAIN], cwd=folder, env=nested_environment(), text=True
     )
     return [line.split() for line in printed.splitlines() if line]
 

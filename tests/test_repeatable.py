@@ -1,15 +1,13 @@
 """Only tests with the marker `live` get a second chance."""
 
-import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.release
+from tests.nested_pytest import nested_environment
 
-PROJECT = Path(__file__).parents[1]
+pytestmark = pytest.mark.release
 
 LIVE = "import pytest\n@pytest.mark.live\ndef test_fails(): assert False\ndef test_passes(): pass"
 WITH_NODE = """
@@ -41,11 +39,10 @@ def test_a_failure_is_repeatable_only_if_all_failed_tests_are_live(tmp_path, oth
     (tmp_path / "test_live.py").write_text(LIVE)
     (tmp_path / "test_other.py").write_text(other)
     plugins = ["-p", "xdist.plugin", "-p", "tests.conftest"]
-    alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *plugins, "-n", "1", "--list-repeatable=list"],
         cwd=tmp_path,
-        env=os.environ | alone | {"PYTHONPATH": f"{PROJECT}{os.pathsep}{PROJECT / 'scripts'}"},
+        env=nested_environment(),
         capture_output=True,
         text=True,
         check=False,

@@ -1,13 +1,11 @@
 """`SEED=n` chooses the same random examples on a developer's machine and in CI."""
 
-import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-PROJECT = Path(__file__).parents[1]
+from tests.nested_pytest import nested_environment
 
 PRINTS_EXAMPLES = """
 from hypothesis import given, settings, strategies
@@ -22,16 +20,12 @@ def examples(folder, seed, **variables):
     """Return the examples that Hypothesis draws with this seed and these environment variables."""
     (folder / "test_a.py").write_text(PRINTS_EXAMPLES)
     plugins = ["-p", "_hypothesis_pytestplugin", "-p", "tests.conftest"]
-    alone = {
-        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
-        "PYTEST_ADDOPTS": "",
-        "PYTHONPATH": f"{PROJECT}{os.pathsep}{PROJECT / 'scripts'}",
-    }
-    outside_ci = {name: value for name, value in os.environ.items() if name != "CI"}
+    outside_ci = nested_environment()
+    outside_ci.pop("CI", None)
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-s", *plugins, f"--hypothesis-seed={seed}"],
         cwd=folder,
-        env=outside_ci | alone | variables,
+        env=outside_ci | variables,
         capture_output=True,
         text=True,
         check=True,

@@ -1,6 +1,5 @@
 """`.ci/run` says "all fine" only if everything ran."""
 
-import os
 import re
 import shutil
 import subprocess
@@ -10,6 +9,8 @@ from pathlib import Path
 
 import pytest
 from _pytest.mark.expression import Expression
+
+from tests.nested_pytest import nested_environment
 
 PROJECT = Path(__file__).parents[1]
 
@@ -28,11 +29,10 @@ def test_each_skip_is_listed_unless_its_reason_is_allowed(tmp_path):
     (tmp_path / "test_a.py").write_text(TESTS)
     (tmp_path / "test_b.py").write_text("import pytest\npytest.importorskip('x_y', reason='no x')")
     plugins = ["-p", "xdist.plugin", "-p", "tests.conftest"]
-    alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     subprocess.run(
         [sys.executable, "-m", "pytest", *plugins, "-n", "1", "--list-skips=list"],
         cwd=tmp_path,
-        env=os.environ | alone | {"PYTHONPATH": f"{PROJECT}{os.pathsep}{PROJECT / 'scripts'}"},
+        env=nested_environment(),
         check=True,
     )
     assert sorted((tmp_path / "list").read_text().splitlines()) == [
