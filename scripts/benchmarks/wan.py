@@ -2,7 +2,8 @@
 
 Each way has a line of its own, with the sender in the north and the receiver in the south. The
 lines limit them, not the processor, so they run at the same time. Only `pixel` needs a whole core
-for JPEG-LS, and runs alone. `--only` takes "time", "bytes", "loss" and "first image".
+for JPEG-LS, and runs alone. `--only` takes "time", "bytes", "loss" and "first image", and for
+the rows of `wan_holders.py` "holders", or a part of a row's name such as "2 + 50".
 """
 
 import os
@@ -21,7 +22,7 @@ from time import perf_counter, sleep
 
 import pydicom
 
-from benchmarks import first_image
+from benchmarks import first_image, wan_holders
 from benchmarks.measurement import (
     BenchmarkContext,
     Figure,
@@ -69,31 +70,34 @@ APPLIED_S = 5.0
 
 
 def bench(context: BenchmarkContext) -> list[Figure]:
-    """Chromium opens a study. Then each round sends each sample by each way."""
+    """Measure with one holder, and then with two."""
     context = replace(context, rounds=min(context.rounds, MOST_ROUNDS))
-    ways = installed_ways(context)
     try:
-        with context.temporary_folder("wan") as folder, ExitStack() as stack:
-            lines = {
-                way: stack.enter_context(
-                    slow_line(
-                        f"wan{number}", MBIT, ROUND_TRIP_MS, only_cubic=way in (NO_BBR, ONE_LINK)
-                    )
-                )
-                for number, way in enumerate(ways)
-            }
-            samples = [each for each in _samples(context, folder) if context.wants(each.shows)]
-            senders = {}
-            for way, start in ways.items():
-                if own := [sample for sample in samples if sample.is_sent_by(way)]:
-                    context.say(f"starting: {way}")
-                    senders[way] = stack.enter_context(start(lines[way], folder / way, own))
-            south, waits = south_node(lines[DEFAULT], folder / DEFAULT), []
-            if context.wants("first image"):
-                waits = _first_images(context, south, samples.pop())
-            return (_transfers(context, lines, senders, samples) if samples else []) + waits
+        return _one_holder(context) + wan_holders.bench(context)
     except NotHere as error:
         raise Unmeasurable(str(error)) from error
+
+
+def _one_holder(context: BenchmarkContext) -> list[Figure]:
+    """Chromium opens a study. Then each round sends each sample by each way."""
+    ways = installed_ways(context)
+    with context.temporary_folder("wan") as folder, ExitStack() as stack:
+        lines = {
+            way: stack.enter_context(
+                slow_line(f"wan{number}", MBIT, ROUND_TRIP_MS, only_cubic=way in (NO_BBR, ONE_LINK))
+            )
+            for number, way in enumerate(ways)
+        }
+        samples = [each for each in _samples(context, folder) if context.wants(each.shows)]
+        senders = {}
+        for way, start in ways.items():
+            if own := [sample for sample in samples if sample.is_sent_by(way)]:
+                context.say(f"starting: {way}")
+                senders[way] = stack.enter_context(start(lines[way], folder / way, own))
+        south, waits = south_node(lines[DEFAULT], folder / DEFAULT), []
+        if context.wants("first image"):
+            waits = _first_images(context, south, samples.pop())
+        return (_transfers(context, lines, senders, samples) if samples else []) + waits
 
 
 # ---------------------------------------------------------------- the samples

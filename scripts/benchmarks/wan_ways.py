@@ -29,6 +29,9 @@ DEFAULT, PIXEL = "default installation", "with pixel"
 PEERS = ORTHANC, RSYNC
 NO_BBR, ONE_LINK = "without BBR", "one link without BBR"
 
+PIXEL_MODULES = *MODULES, "PIL"
+"""The default installation lacks these."""
+
 ROUND_TRIP_MS = 30
 
 TCP_BYTES = 26_000_000
@@ -88,7 +91,7 @@ Way = Callable[[Line, Path, Sequence[Sample]], AbstractContextManager[Send]]
 
 def installed_ways(context: BenchmarkContext) -> dict[str, Way]:
     """The ways whose programs are here, by name."""
-    default = partial(_clinics, without=(*MODULES, "PIL"))
+    default = partial(_clinics, without=PIXEL_MODULES)
     ways: dict[str, Way] = {
         ORTHANC: _orthanc_peers,
         RSYNC: _rsync,
@@ -204,16 +207,24 @@ def _rsync(line: Line, folder: Path, samples: Sequence[Sample]) -> Iterator[Send
 
 
 @dataclass
-class _Installation(Clinic):
+class Installation(Clinic):
     """A node whose Python first runs `sitecustomize.py` in the folder above its home."""
 
     def command(self, *arguments: str) -> list[str]:
         return ["env", f"PYTHONPATH={self.home.parent}", *super().command(*arguments)]
 
 
+def customize_python(folder: Path, *, without: Sequence[str], one_link: bool = False) -> None:
+    """Hide modules from each `Installation` in this folder, and perhaps its parallel links."""
+    hiding = f"import sys\nsys.modules.update(dict.fromkeys({without!r}))\n"
+    if one_link:
+        hiding += "from meshpacs.common import limits\nlimits.MAX_PARALLEL_LINKS = 1\n"
+    (folder / "sitecustomize.py").write_text(hiding, encoding="utf-8")
+
+
 def south_node(line: Line, folder: Path) -> NodeProcess:
     """The receiving node of the way that runs in this folder."""
-    return _Installation(line.ends[1], folder / "south")
+    return Installation(line.ends[1], folder / "south")
 
 
 @contextmanager
@@ -227,11 +238,8 @@ def _clinics(
 ) -> Iterator[Send]:
     """Two nodes that cannot import the modules `without`."""
     folder.mkdir()
-    hiding = f"import sys\nsys.modules.update(dict.fromkeys({without!r}))\n"
-    if one_link:
-        hiding += "from meshpacs.common import limits\nlimits.MAX_PARALLEL_LINKS = 1\n"
-    (folder / "sitecustomize.py").write_text(hiding, encoding="utf-8")
-    north, south = _Installation(line.ends[0], folder / "north"), south_node(line, folder)
+    customize_python(folder, without=without, one_link=one_link)
+    north, south = Installation(line.ends[0], folder / "north"), south_node(line, folder)
 
     def options(node: NodeProcess, address: str) -> tuple[str, ...]:
         listen = f"{address}:7117"

@@ -12,6 +12,7 @@ import pydicom
 from pydicom.misc import is_dicom
 from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRLittleEndian, MRImageStorage
 
+from meshpacs.admin_client.wording import plural
 from testbed.images import Study, slices
 from testbed.nodes import NotHere
 
@@ -57,7 +58,7 @@ class Series:
 
     def describe(self, count: int) -> str:
         """So many of these images, in the words of a table."""
-        return f"{count} instances of {self.image_bytes / 1000:.0f} kB"
+        return f"{plural(count, 'instance')} of {self.image_bytes / 1000:.0f} kB"
 
     def write(self, study: Study, count: int, folder: Path, *, first: int = 1) -> int:
         """Write the images as this study into a new folder, repeating them up to `count`.

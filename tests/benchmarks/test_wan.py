@@ -61,3 +61,6 @@ def test_each_sample_is_compared_with_plain_tcp_on_the_same_line(tmp_path: Path)
     assert sum(figure.goal is not None for figure in ratios) == 6
     assert figures[f"generated MR, fewer bytes: {wan.DEFAULT} : plain TCP"].median > 4
     assert {"1 % loss : no loss", "1 % loss: without BBR : one link"} <= figures.keys()
+    thin = figures["holders at 2 + 50 Mbit/s, generated CT: sent by the slower"]
+    assert thin.goal is not None
+    assert sum(name.endswith(": both : alone") for name in figures) == 6
