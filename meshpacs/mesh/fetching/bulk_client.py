@@ -7,15 +7,16 @@ from contextlib import AbstractAsyncContextManager
 import trio
 
 from meshpacs.common.acting_user import acting_user
-from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, NodeId
-from meshpacs.common.limits import MAX_MANIFESTS_BYTES, MAX_PARALLEL_LINKS
+from meshpacs.common.limits import MAX_MANIFESTS_BYTES
 from meshpacs.common.structs import Mutable
 from meshpacs.mesh.fetching.bulk_server import STALL_S
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.transport.link import Link, MessageChannel
+from meshpacs.mesh.transport.stalls import unless_stalled
 
 Bulk = Callable[[NodeId], AbstractAsyncContextManager[MessageChannel]]
 """Dials a bulk link to a member, which is closed at the end of the context."""
@@ -139,7 +140,7 @@ class BulkClient:
         """Wait for the next answer. If no request is open, first wait until one is sent.
 
         Raises:
-            Unavailable: the link is lost, or nothing came for too long.
+            Unavailable: the link is lost, or has stalled.
             PeerFault: the answer is not the expected one.
         """
         await self.until_requested()
@@ -181,23 +182,9 @@ class BulkClient:
     async def _send(self, message: Message) -> None:
         self._requested.set()
         self._requested = trio.Event()
-        with trio.move_on_after(self._stall_s):
+        async with unless_stalled(self._link, self._stall_s):
             await self._link.send(message)
-            return
-        raise self._stalled()
 
     async def _receive(self) -> Message:
-        # Parallel links share the bandwidth, so a message may take that many times as long.
-        for _ in range(MAX_PARALLEL_LINKS if self.more_links else 1):
-            before = self.received_bytes
-            with trio.move_on_after(self._stall_s):
-                return await self._link.receive()
-            if self.received_bytes == before:
-                break
-        raise self._stalled()
-
-    def _stalled(self) -> Unavailable:
-        return Unavailable(
-            "No data has been transferred for {seconds:.0f} s.",
-            "Check whether that node is overloaded or suspended.",
-        ).format(seconds=self._stall_s)
+        async with unless_stalled(self._link, self._stall_s):
+            return await self._link.receive()

@@ -21,7 +21,7 @@ from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.limits import MAX_BULK_LINKS
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member, Role
-from meshpacs.common.structs import Component, Frozen, Mutable, field
+from meshpacs.common.structs import Component, Frozen
 from meshpacs.compression.codecs import Codec
 from meshpacs.compression.compressor import Codecs, Compressor
 from meshpacs.mesh.fetching.manifest import StudyManifests
@@ -45,6 +45,7 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.transport.encrypted_stream import WRITE_BYTES
 from meshpacs.mesh.transport.link import MessageChannel
+from meshpacs.mesh.transport.stalls import StallTimer
 from meshpacs.query.query import Query
 
 Buffer = bytes | bytearray | memoryview
@@ -61,13 +62,13 @@ MAX_PACKED_ROWS_BYTES = 2 * limits.LEAF_BYTES
 MOST_CODECS = 32
 
 STALL_S = 20.0
-"""Seconds without progress on a request after which the other side counts as lost.
+"""Seconds in which a link with an open request must move some bytes, or it counts as lost.
 
 Even a slow disk needs less, and a fetch that has other holders should not wait longer.
 """
 
 COPY_STALL_S = 600.0
-"""`STALL_S` for copies: time for several links to send a chunk each at the lowest speed."""
+"""`STALL_S` for copies: time for all links to take their turn at the lowest speed."""
 
 IDLE_S = 120.0
 """Seconds until an idle link is closed. A fetch with faster holders may pause for a while."""
@@ -191,15 +192,24 @@ def _has_spare_links(served: Counter[NodeId], peer: NodeId) -> bool:
 _Others = Mapping[type, Callable[[Any], Awaitable[Message]]]
 
 
-class _Activity(Mutable):
-    """When a link last received a request or sent an answer."""
+class _Activity:
+    """Limits the time in which a link moves nothing, by whether a request is open.
 
-    last_s: float = field(default_factory=trio.current_time)
-    open: int = 0
-    """Number of requests that are not answered completely."""
+    An answer that has been written can take minutes to leave the system's buffer. The link is idle
+    only after that.
+    """
 
-    def note(self) -> None:
-        self.last_s = trio.current_time()
+    def __init__(self, link: MessageChannel, stall_s: float) -> None:
+        self._stalled_s = 3 * stall_s
+        self._idle_s = max(IDLE_S, stall_s)  # a paced member reads its own buffer slowly, too
+        self._open = 0
+        """Number of requests that are not answered completely."""
+        self.timer = StallTimer(link, self._idle_s)
+
+    def note(self, opened: int = 0) -> None:
+        """Note a message, and by how many the open requests have changed."""
+        self._open += opened
+        self.timer.restart(self._stalled_s if self._open else self._idle_s)
 
 
 async def answer_requests(
@@ -220,13 +230,13 @@ async def answer_requests(
         PeerFault: a request is invalid.
         MeshError: the source cannot be read.
     """
-    activity = _Activity()
+    activity = _Activity(link, stall_s)
     compressor = Compressor(codecs or Codecs())
     request_in, requests = trio.open_memory_channel[Message](REQUESTS_WAITING)
     answer_in, answers = trio.open_memory_channel[list[Message]](0)
     with ungrouped():
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_end_when_idle, activity, stall_s, nursery.cancel_scope)
+            nursery.start_soon(_end_when_idle, activity.timer, nursery.cancel_scope)
             nursery.start_soon(
                 _read_answers, source, requests, answer_in, others, compressor, more_links
             )
@@ -234,8 +244,7 @@ async def answer_requests(
             while True:
                 message = await link.receive()
                 _check(message, others)
-                activity.open += 1
-                activity.note()
+                activity.note(opened=1)
                 await request_in.send(message)
 
 
@@ -258,16 +267,9 @@ def _check(message: Message, others: _Others) -> None:
                 raise PeerFault(f"A {type(message).__name__} came on a bulk link.")
 
 
-async def _end_when_idle(activity: _Activity, stall_s: float, scope: trio.CancelScope) -> None:
-    stalled_s = 3 * stall_s
-    while True:
-        now_s = trio.current_time()
-        end_s = activity.last_s + (stalled_s if activity.open else IDLE_S)
-        if end_s <= now_s:
-            scope.cancel()
-            return
-        # Wake up before the deadline, because a new request shortens it.
-        await trio.sleep_until(min(end_s, now_s + min(stalled_s, IDLE_S)))
+async def _end_when_idle(timer: StallTimer, scope: trio.CancelScope) -> None:
+    await timer.expired()
+    scope.cancel()
 
 
 async def _read_answers(
@@ -410,11 +412,11 @@ async def _send_answers(
             await link.send(*messages)
             activity.note()
         if not batch:
-            activity.open -= 1
+            activity.note(opened=-1)
 
 
 def _writes(batch: Sequence[Message]) -> Iterator[list[Message]]:
-    """Group a batch's messages into writes of about one chunk, so that activity is noted often."""
+    """Group a batch's messages into writes of about one chunk, which is encrypted at once."""
     messages: list[Message] = []
     free = WRITE_BYTES
     for message in batch:

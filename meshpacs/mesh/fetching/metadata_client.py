@@ -2,14 +2,13 @@
 
 from collections.abc import Sequence
 
-import trio
-
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.limits import MAX_KEPT_METADATA_BYTES
 from meshpacs.mesh.fetching.bulk_server import STALL_S
 from meshpacs.mesh.protocol.messages import FoundMetadata, Unsupported, WantMetadata
 from meshpacs.mesh.transport.link import MessageChannel
+from meshpacs.mesh.transport.stalls import unless_stalled
 
 
 async def request_metadata(
@@ -20,35 +19,30 @@ async def request_metadata(
     Nobody else may use the link.
 
     Raises:
-        Unavailable: the link is lost, or the holder's version sends no metadata.
+        Unavailable: the link is lost or has stalled, or the holder's version sends no metadata.
         PeerFault: the answer is another one, or too large.
     """
     found: list[bytes] = []
     data = bytearray()
     size = 0
-    with trio.move_on_after(stall_s) as waiting:
+    async with unless_stalled(link, stall_s):
         for number, series_uid in enumerate(series):
             await link.send(WantMetadata(number, study_uid, series_uid, acting_user().name))
-        while len(found) < len(series):
+    while len(found) < len(series):
+        async with unless_stalled(link, stall_s):
             message = await link.receive()
-            waiting.deadline = trio.current_time() + stall_s
-            if isinstance(message, Unsupported):
-                raise Unavailable(
-                    "The other clinic's version of meshpacs cannot send metadata without the "
-                    "images.",
-                    "Ask that clinic to update meshpacs.",
-                )
-            if not isinstance(message, FoundMetadata) or message.request != len(found):
-                raise PeerFault(f"A {type(message).__name__} came instead of metadata.")
-            size += len(message.data)
-            if size > MAX_KEPT_METADATA_BYTES:
-                raise PeerFault("The metadata of one study is too large.")
-            data += message.data
-            if not message.more:
-                found.append(bytes(data))
-                data.clear()
-        return found
-    raise Unavailable(
-        "No metadata has arrived for {seconds:.0f} s.",
-        "Check whether that node is overloaded or suspended.",
-    ).format(seconds=stall_s)
+        if isinstance(message, Unsupported):
+            raise Unavailable(
+                "The other clinic's version of meshpacs cannot send metadata without the images.",
+                "Ask that clinic to update meshpacs.",
+            )
+        if not isinstance(message, FoundMetadata) or message.request != len(found):
+            raise PeerFault(f"A {type(message).__name__} came instead of metadata.")
+        size += len(message.data)
+        if size > MAX_KEPT_METADATA_BYTES:
+            raise PeerFault("The metadata of one study is too large.")
+        data += message.data
+        if not message.more:
+            found.append(bytes(data))
+            data.clear()
+    return found

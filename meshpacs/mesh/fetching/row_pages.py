@@ -6,12 +6,14 @@ import trio
 
 from meshpacs.archive.index.search import START
 from meshpacs.common.errors import PeerFault, Unavailable
+from meshpacs.common.limits import MAX_ROW_PAGE_BYTES
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.fetching.bulk_server import STALL_S
 from meshpacs.mesh.protocol.answers import Rows
 from meshpacs.mesh.protocol.codec import unpack
 from meshpacs.mesh.protocol.messages import FoundRows, Unsupported, WantRows
 from meshpacs.mesh.transport.link import MessageChannel
+from meshpacs.mesh.transport.stalls import unless_stalled
 from meshpacs.query.query import Query, Row
 
 
@@ -42,7 +44,7 @@ class RowPages(Component):
 
         Raises:
             Unavailable: the member cannot be reached, or its version sends no lists.
-            PeerFault: the answer is another one.
+            PeerFault: the answer is another one, or too large.
         """
         if self._link is not None:
             try:
@@ -54,8 +56,9 @@ class RowPages(Component):
 
     async def _receive(self, link: MessageChannel) -> ReceivedPage:
         self._request += 1
-        rows: list[Row] = []
-        with trio.move_on_after(self._stall_s):
+        packed: list[bytes] = []
+        size = 0
+        async with unless_stalled(link, self._stall_s):
             await link.send(WantRows(self._request, self._query, self._after))
             while True:
                 message = await link.receive()
@@ -66,11 +69,14 @@ class RowPages(Component):
                     )
                 if not isinstance(message, FoundRows) or message.request != self._request:
                     raise PeerFault(f"A {type(message).__name__} came instead of rows.")
-                rows += (await trio.to_thread.run_sync(unpack, Rows, message.rows)).rows
+                size += len(message.rows)
+                if size > MAX_ROW_PAGE_BYTES:
+                    raise PeerFault(f"A page of rows is larger than {MAX_ROW_PAGE_BYTES} bytes.")
+                packed.append(message.rows)
                 if not message.more:
-                    self._after = message.end
-                    return ReceivedPage(tuple(rows), message.end == START, message.truncated)
-        raise Unavailable(
-            "No rows have arrived for {seconds:.0f} s.",
-            "Check whether that node is overloaded or suspended.",
-        ).format(seconds=self._stall_s)
+                    break
+        rows: list[Row] = []
+        for data in packed:
+            rows += (await trio.to_thread.run_sync(unpack, Rows, data)).rows
+        self._after = message.end
+        return ReceivedPage(tuple(rows), message.end == START, message.truncated)

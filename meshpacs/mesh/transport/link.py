@@ -143,6 +143,10 @@ class Link:
         self._posted = trio.Event()
         self._unknown = 0
         """Number of messages with an unknown type."""
+        self._ignored_bytes = 0
+        """Bytes that were read for those messages."""
+        self._read_bytes = 0
+        """Bytes that had been read when the last message was complete."""
         self._close_reason: str | None = None
         self._writing = trio.CancelScope()
         self._scopes: dict[trio.CancelScope, None] = {}
@@ -159,6 +163,14 @@ class Link:
         self._meter.bytes_in = self._channel.bytes_in
         self._meter.bytes_out = self._channel.bytes_out
         return self._meter
+
+    @property
+    def moved_bytes(self) -> int:
+        """Bytes received and delivered so far, including incomplete messages.
+
+        Unknown messages do not count, or a member could send them instead of an answer for ever.
+        """
+        return self._channel.bytes_in - self._ignored_bytes + self._channel.delivered_bytes
 
     @property
     def has_bbr(self) -> bool:
@@ -369,11 +381,14 @@ class Link:
         payload = await self._channel.receive()
         self._meter.last_heard_s = trio.current_time()
         self._meter.messages_in += 1
+        new_bytes = self._channel.bytes_in - self._read_bytes
+        self._read_bytes += new_bytes
         try:
             message = decode(payload)
         except UnknownType as unknown:
             if unknown.number < FIRST_IGNORABLE_TYPE:  # PROTOCOL 3.1
                 self.post(Unsupported(unknown.number))
+            self._ignored_bytes += new_bytes
             self._unknown += 1
             if self._unknown & (self._unknown - 1) == 0:  # log only the 1st, 2nd, 4th, 8th…
                 log.info(

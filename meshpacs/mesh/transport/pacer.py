@@ -13,7 +13,7 @@ import trio
 
 TRICKLE_BYTES_S = 16 * 1024
 """Total bytes per second of copies while a user's transfer runs: 0.7 % of a bandwidth of 20 Mbit/s.
-Nine links then receive a leaf each within `COPY_STALL_S`."""
+Each link then gets its turn well within `COPY_STALL_S`."""
 
 SMALL_BYTES = 4 * 1024
 """Size up to which a message is counted but not delayed, as its answer may have a deadline."""

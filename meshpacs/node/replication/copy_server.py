@@ -5,8 +5,6 @@ The first message decides whether a link carries contents, as a bulk link does, 
 
 from collections.abc import Callable, Mapping
 
-import trio
-
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_COPY_BYTES
@@ -31,6 +29,7 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.replication import exchange
 from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.stalls import unless_stalled
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.copy_store import CopyStore
@@ -69,14 +68,16 @@ class CopyServer(Component):
             log.warning("copies_refused", peer=short(peer), reason="not of role member")
             return
         try:
-            message = await _receive(link)
-            if isinstance(message, WantManifests | WantLeaves | WantChunks):
-                await self._bulk_server.serve(_BegunLink(link, message))
+            async with unless_stalled(link, IDLE_S):
+                first = await link.peek()
+            if isinstance(first, WantManifests | WantLeaves | WantChunks):
+                await self._bulk_server.serve(link)
                 return
             self._contacts.heard(peer, link.boot)
             while True:
+                async with unless_stalled(link, IDLE_S):
+                    message = await link.receive()
                 await link.send(await self._answer(peer, message))
-                message = await _receive(link)
         except PeerFault as fault:
             self._context.connections.report_fault(peer, fault.what)
         except Unavailable as lost:
@@ -150,28 +151,3 @@ def _check_sizes(message: Message) -> None:
             return
     if max(sizes, default=0) > MAX_COPY_BYTES:
         raise PeerFault("It named a study of an impossible size.")
-
-
-async def _receive(link: Link) -> Message:
-    with trio.move_on_after(IDLE_S):
-        return await link.receive()
-    raise Unavailable("The link was idle.")
-
-
-class _BegunLink:
-    """A link whose first message was already received, and is returned again."""
-
-    def __init__(self, link: Link, first: Message) -> None:
-        self.peer = link.peer
-        self.purpose = link.purpose
-        self.has_bbr = link.has_bbr
-        self._link = link
-        self._first: Message | None = first
-
-    async def send(self, *messages: Message) -> None:
-        await self._link.send(*messages)
-
-    async def receive(self) -> Message:
-        first = self._first
-        self._first = None
-        return await self._link.receive() if first is None else first

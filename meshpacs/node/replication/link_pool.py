@@ -24,6 +24,7 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.mesh.replication.exchange import Conversation as Exchange
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.transport.link import Link, MessageChannel
+from meshpacs.mesh.transport.stalls import unless_stalled
 from meshpacs.node.replication.copy_store import CopyStore
 
 IDLE_S = 30.0
@@ -182,12 +183,9 @@ class Requests:
             Unavailable: the link is lost, or no answer came.
             PeerFault: the member broke the protocol.
         """
-        with trio.move_on_after(ANSWER_S):
+        async with unless_stalled(self._link, ANSWER_S):
             await self._link.send(request)
             return await self._link.receive()
-        raise Unavailable("A request about copies was not answered within {seconds:.0f} s.").format(
-            seconds=ANSWER_S
-        )
 
     async def exchange(self, store: CopyStore, begin: Callable[[LeaseTable], Exchange]) -> None:
         """Carry out an exchange about leases. Each step is durable before it is sent.

@@ -29,6 +29,7 @@ from meshpacs.mesh.signed_notes.erasure_steps import notes_needed_since
 from meshpacs.mesh.signed_notes.note_sync import NoteConversation, ReadNote, answer, compare_notes
 from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, WITHDRAWALS, Act, SignedNote
 from meshpacs.mesh.transport.link import Connection, Link
+from meshpacs.mesh.transport.stalls import unless_stalled
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.missed_members import PAUSES_S, MissedMembers
 from meshpacs.node.signed_notes.punched_links import PunchedLinks
@@ -266,7 +267,7 @@ class NoteExchange:
                     had_link = peer not in self._dials
                     if had_link or control is None or control.connection is not Connection.PUNCHED:
                         raise
-                    return await self._compare(peer, partial(self._punched.ask, control))
+                    return await self._compare(peer, partial(self._ask_punched, control))
         finally:
             self._dials.pop(peer, None)
         raise Unavailable("A member did not answer about notes in time.")
@@ -329,6 +330,12 @@ class NoteExchange:
 
         return read
 
+    async def _ask_punched(self, control: Link, request: Message) -> Message:
+        """Ask over a control link, whose other traffic says nothing about the answer."""
+        with trio.move_on_after(ANSWER_S):
+            return await self._punched.ask(control, request)
+        raise Unavailable("A member did not answer about notes in time.")
+
     async def _compare(
         self, peer: NodeId, ask: Callable[[Message], Awaitable[Message]]
     ) -> frozenset[str]:
@@ -338,10 +345,7 @@ class NoteExchange:
         steps = compare_notes(store.table, self._reader(), now_s)
         request, added = await store.do(partial(_next, steps, None))
         while request is not None:
-            with trio.move_on_after(ANSWER_S) as scope:
-                reply = await ask(request)
-            if scope.cancelled_caught:
-                raise Unavailable("A member did not answer about notes in time.")
+            reply = await ask(request)
             if isinstance(reply, messages.Unsupported):
                 member = self._context.roster.members().get(peer)
                 self.unsupporting[peer] = "" if member is None else member.version
@@ -489,8 +493,9 @@ class NoteExchange:
 
 
 async def _ask(link: Link, request: Message) -> Message:
-    await link.send(request)
-    return await link.receive()
+    async with unless_stalled(link, ANSWER_S):
+        await link.send(request)
+        return await link.receive()
 
 
 def _next(

@@ -6,11 +6,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_PARALLEL_LINKS
 from meshpacs.mesh.fetching import holder_sessions, parallel_links
 from meshpacs.mesh.fetching.bulk_client import BulkClient
-from meshpacs.mesh.fetching.bulk_server import STALL_S
 from meshpacs.mesh.fetching.parallel_links import SLOW_BYTES_S, until_slow
 from meshpacs.mesh.protocol.messages import Chunk, CompressedChunk
 from meshpacs.mesh.transport import encrypted_stream
@@ -95,13 +93,3 @@ async def test_neither_a_fast_nor_a_silent_link_is_slow(
     with trio.move_on_after(10) as wait:
         await until_slow(await waiting_client(bytes_s, monkeypatch))
     assert wait.cancelled_caught != is_slow
-
-
-@pytest.mark.parametrize(("bytes_s", "periods"), [(0, 1), (9000, MAX_PARALLEL_LINKS)])
-async def test_a_chunk_may_take_longer_while_its_bytes_arrive(
-    bytes_s, periods, monkeypatch, autojump_clock
-) -> None:
-    client = await waiting_client(bytes_s, monkeypatch)
-    with pytest.raises(Unavailable):
-        await client.next()
-    assert trio.current_time() == periods * STALL_S

@@ -28,6 +28,7 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import CollectionState, CollectionStatus, OpenCollection
 from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.stalls import unless_stalled
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
@@ -212,13 +213,12 @@ class Collection:
             OpenCollection, self.signed, applied, news, is_ended,
             accepted=self.takes_part, base=known.base_digest if known else b"",
         )  # fmt: skip
-        with trio.move_on_after(3 * STALL_S):
+        async with unless_stalled(link, 3 * STALL_S):
             answer = await request(link, opening(), CollectionState)
             if answer.status == CollectionStatus.BEHIND and link.peer in self.releases:
                 newest = self.releases[link.peer].packed
                 answer = await request(link, opening(newest), CollectionState)
             return answer
-        raise Unavailable("It has not answered in time.")
 
     @asynccontextmanager
     async def link(self, source: NodeId) -> AsyncIterator[Link]:
