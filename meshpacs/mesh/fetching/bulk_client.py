@@ -16,7 +16,7 @@ from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import Message
 from meshpacs.mesh.transport.link import Link, MessageChannel
-from meshpacs.mesh.transport.stalls import unless_stalled
+from meshpacs.mesh.transport.stalls import receive_unless_stalled, unless_stalled
 
 Bulk = Callable[[NodeId], AbstractAsyncContextManager[MessageChannel]]
 """Dials a bulk link to a member, which is closed at the end of the context."""
@@ -186,5 +186,4 @@ class BulkClient:
             await self._link.send(message)
 
     async def _receive(self) -> Message:
-        async with unless_stalled(self._link, self._stall_s):
-            return await self._link.receive()
+        return await receive_unless_stalled(self._link, self._stall_s)

@@ -8,7 +8,7 @@ from meshpacs.common.limits import MAX_KEPT_METADATA_BYTES
 from meshpacs.mesh.fetching.bulk_server import STALL_S
 from meshpacs.mesh.protocol.messages import FoundMetadata, Unsupported, WantMetadata
 from meshpacs.mesh.transport.link import MessageChannel
-from meshpacs.mesh.transport.stalls import unless_stalled
+from meshpacs.mesh.transport.stalls import receive_unless_stalled, unless_stalled
 
 
 async def request_metadata(
@@ -29,8 +29,7 @@ async def request_metadata(
         for number, series_uid in enumerate(series):
             await link.send(WantMetadata(number, study_uid, series_uid, acting_user().name))
     while len(found) < len(series):
-        async with unless_stalled(link, stall_s):
-            message = await link.receive()
+        message = await receive_unless_stalled(link, stall_s)
         if isinstance(message, Unsupported):
             raise Unavailable(
                 "The other clinic's version of meshpacs cannot send metadata without the images.",
