@@ -1,5 +1,6 @@
 """`Speed`: the measured speed of a link or a codec."""
 
+import math
 from collections import deque
 from statistics import median_low
 
@@ -17,17 +18,20 @@ class Speed:
     def __init__(self, assumed_bytes_s: int = 0) -> None:
         """`assumed_bytes_s` applies until the first sample; 0 stands for unknown."""
         self.bytes_s = assumed_bytes_s
+        self.sampled_s = -math.inf
+        """When the last sample was complete, by the clock of the caller of `add`."""
         self._samples: deque[int] = deque(maxlen=SAMPLES)
         self._bytes = 0
         self._took_s = 0.0
 
-    def add(self, size_bytes: int, took_s: float) -> None:
-        """Add a sample: `size_bytes` took `took_s`."""
+    def add(self, size_bytes: int, took_s: float, now_s: float = 0.0) -> None:
+        """Add a sample: `size_bytes` took `took_s`, until `now_s`."""
         self._bytes += size_bytes
         self._took_s += took_s
         if self._bytes >= SAMPLE_BYTES:
             took_s = max(self._took_s, self._bytes / FASTEST_BYTES_S)
             self._samples.append(max(1, round(self._bytes / took_s)))
             self.bytes_s = median_low(self._samples)
+            self.sampled_s = now_s
             self._bytes = 0
             self._took_s = 0.0

@@ -418,7 +418,8 @@ class Prefetcher(Component):
 
         act_for(ActingUser(PREFETCH))  # holders of any version audit this name
         try:
-            done = await self._fetcher.copy(uid, holders, self._links.dial, reserve)
+            dial = self._links.dial
+            done = await self._fetcher.copy(uid, holders, dial, reserve, compares_speeds=True)
             holders = [*done.from_members] or holders
             is_complete = not done.partial
         finally:

@@ -63,6 +63,11 @@ class BulkClient:
         return self._link.meter.bytes_in if isinstance(self._link, Link) else 0
 
     @property
+    def recent_bytes_s(self) -> int | None:
+        """The recently measured bandwidth from the holder; None if there is none."""
+        return self._link.recent_bytes_s if isinstance(self._link, Link) else None
+
+    @property
     def is_waiting(self) -> bool:
         """Whether any requested leaves or leaf lists have not arrived yet."""
         return bool(self._expected)

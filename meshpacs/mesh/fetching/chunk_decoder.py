@@ -76,6 +76,14 @@ class ChunkDecoder:
             self._excused[key] = chunk.codec
             raise
 
+    def is_dictionary(self, key: LeafKey) -> bool:
+        """Whether later chunks wait for this one to be `checked`, to be decoded with it."""
+        return key in self._unverified
+
+    def discard(self, key: LeafKey) -> None:
+        """Forget a chunk that is neither needed nor a dictionary, instead of calling `checked`."""
+        self._excused.pop(key, None)
+
     def checked(self, key: LeafKey, verified: Buffer) -> bool:
         """Record a chunk's verified bytes, which are empty if decoding or verification failed.
 

@@ -199,13 +199,15 @@ class FetchManager:
         links: Bulk,
         on_size: Callable[[int], Awaitable[None]] | None = None,
         window_bytes: int = COPY_WINDOW_BYTES,
+        *,
+        compares_speeds: bool = False,
     ) -> FetchDone:
         """Fetch a study for replication, at the lowest priority (PROTOCOL 9.4).
 
         `links` dials the links for copies. If a user fetches the study meanwhile, that fetch takes
         over the staged instances, and this one waits. It also waits for a copy of the study over
-        other links, which has other limits and audit entries. `on_size` and `window_bytes` are
-        those of `Fetch`.
+        other links, which has other limits and audit entries. The other arguments are those of
+        `Fetch`.
 
         Raises:
             MeshError: it cannot be fetched now. What has come stays staged for the next call.
@@ -217,6 +219,7 @@ class FetchManager:
             with self._joined(selection, Located(tuple(holders)), links) as fetch:
                 fetch.on_size = on_size
                 fetch.window_bytes = window_bytes
+                fetch.compares_speeds = compares_speeds
                 await fetch.ended.wait()
                 if not fetch.scope.cancel_called:
                     return await FetchHandle(fetch).end()

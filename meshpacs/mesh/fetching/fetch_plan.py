@@ -12,24 +12,25 @@ The leaves of a content can be verified only with its *leaf list*, which has the
 requested first if there are several. After a wrong leaf or list the holder is not asked for that
 content again, and after `MAX_WRONG` of them it is dropped.
 
-Leaves requested from a slow holder stay with it until the caller, which has a clock, drops it.
+The holders' connections are rarely equal, and a request cannot be withdrawn. So the caller, which
+has a clock, reports their speeds, and three rules keep a slow or frozen one from delaying a fetch:
+
+- Each holder is asked only for what it sends in about a second, as in libtorrent's request queue.
+- A holder that is far slower than another is *spared*: it is asked only for what that one lacks.
+- A holder *takes over* a leaf that it would deliver much sooner than the holder that was asked, if
+  it has nothing else to do or a viewer waits for the leaf. This is a stricter form of BitTorrent's
+  end game (BEP 3). The first copy to arrive is used, and the duplicate is nobody's fault.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from heapq import heappop, heappush
 
 from meshpacs.common.ids import Digest, NodeId
-from meshpacs.common.instances import InstanceEntry, leaf_count
+from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES, MAX_WANTS_PER_REQUEST
 from meshpacs.common.structs import Frozen, Mutable, field
-
-RUN_LEAVES = 4
-"""Maximum consecutive leaves of a content in one request. Other holders get the next run."""
-
-SPREAD_LEAVES = 64
-"""Maximum distance of a requested leaf from the first missing one. A resumed fetch keeps only the
-leaves before the first missing one, so a crash can lose this many."""
+from meshpacs.mesh.fetching.partial_content import PartialContent
 
 WINDOW_BYTES = 8 * 1024 * 1024
 """Maximum bytes in flight from one holder: 80 MB/s at a round trip of 100 ms."""
@@ -57,6 +58,19 @@ WINDOW_STEP = 0.5
 Windows grow slowly, because chunks in flight cannot use a codec that is ready a moment later.
 """
 
+AHEAD_S = 1.0
+"""With several holders, a window is what its holder sends in this time, plus one leaf."""
+
+SPARING_RATIO = 6
+"""A holder is spared if another is this many times as fast. It would add little, and its internet
+connection also carries its clinic's telephone."""
+
+TAKEOVER_RATIO = 2
+"""A holder takes over a leaf if the other one would need this many times as long."""
+
+ASSUMED_BYTES_S = 2_500_000
+"""The speed with which a holder that was never measured takes over leaves: 20 Mbit/s."""
+
 LISTS = 64
 """Maximum leaf lists in flight from one holder."""
 
@@ -70,76 +84,12 @@ MAX_WRONG = 3
 """Wrong leaves and lists after which a holder is dropped. A bad disk can cause a single one."""
 
 
-class PartialContent(Mutable):
-    """A content that is being fetched."""
-
-    position: int
-    root: Digest
-    size_bytes: int
-    count: int = 0
-    """Number of leaves; follows from the size."""
-    prefix: int = 0
-    """Number of leaves before the first missing one."""
-    beyond: set[int] = field(default_factory=set)
-    """The leaves after the first missing one that have already arrived."""
-    listed: bool = False
-    """Whether the leaf list has arrived, or is not needed."""
-    list_from: NodeId | None = None
-    """The holder from which the leaf list is requested."""
-    asked: dict[int, NodeId] = field(default_factory=dict)
-    """Leaves that are requested or not verified yet, and their holders."""
-    holders: set[NodeId] = field(default_factory=set)
-    """The content's holders. Never iterated, because a set's order differs between processes."""
-
-    def __post_init__(self) -> None:
-        self.count = leaf_count(self.size_bytes)
-        self.listed = self.count == 1
-
-    @property
-    def whole(self) -> bool:
-        """Whether every leaf has arrived."""
-        return self.prefix == self.count
-
-    @property
-    def settled(self) -> bool:
-        """Whether every leaf has arrived or is requested."""
-        return self.prefix + len(self.beyond) + len(self.asked) == self.count
-
-    def lacks(self, index: int) -> bool:
-        """Whether the content has a leaf with this index that has not arrived."""
-        return self.prefix <= index < self.count and index not in self.beyond
-
-    def add(self, index: int) -> None:
-        """Record that a leaf has arrived."""
-        self.asked.pop(index, None)
-        self.beyond.add(index)
-        while self.prefix in self.beyond:
-            self.beyond.remove(self.prefix)
-            self.prefix += 1
-
-    def leaf_bytes(self, index: int) -> int:
-        """The size of one leaf; the last may be shorter."""
-        return min(LEAF_BYTES, self.size_bytes - index * LEAF_BYTES)
-
-    def free_run(self) -> range:
-        """The first consecutive leaves that are not requested yet, at most `RUN_LEAVES`."""
-        end = min(self.count, self.prefix + SPREAD_LEAVES)
-        first = next((i for i in range(self.prefix, end) if self._free(i)), end)
-        last = first
-        while last < min(end, first + RUN_LEAVES) and self._free(last):
-            last += 1
-        return range(first, last)
-
-    def _free(self, index: int) -> bool:
-        return index not in self.asked and index not in self.beyond
-
-
 class _Holder(Mutable):
     node: NodeId
     queue: list[int] = field(default_factory=list)
     """A heap of positions of contents that may have leaves to request; some are out of date."""
     flight: dict[tuple[Digest, int], int] = field(default_factory=dict)
-    """The leaves in flight from this holder, and their sizes."""
+    """The leaves in flight from this holder in the order of the requests, and their sizes."""
     flight_bytes: int = 0
     lists: dict[Digest, int] = field(default_factory=dict)
     """Requested leaf lists and their sizes."""
@@ -149,6 +99,24 @@ class _Holder(Mutable):
     came_bytes: int = 0
     wire_bytes: int = 0
     """Plain bytes and bytes on the wire since `factor` was set."""
+    bytes_s: float | None = None
+    """The holder's speed on the wire; None while it is unknown."""
+    outpaced_by: frozenset[NodeId] = frozenset()
+    """The holders that are far faster. This one is not asked for their contents."""
+
+    def ask(self, content: PartialContent, index: int) -> int:
+        """Record that a leaf is requested from this holder, and return the leaf's size."""
+        size = content.leaf_bytes(index)
+        content.asked[index] = self.node
+        self.flight[content.root, index] = size
+        self.flight_bytes += size
+        return size
+
+    def outpaces(self, other: "_Holder") -> bool:
+        """Whether this holder is known to be far faster than the other."""
+        if self.bytes_s is None or other.bytes_s is None:
+            return False
+        return self.bytes_s > SPARING_RATIO * other.bytes_s
 
     def may_list(self, size_bytes: int) -> bool:
         """Whether another leaf list can be requested."""
@@ -202,6 +170,10 @@ class FetchPlan:
         self.wire_bytes: Counter[NodeId] = Counter()
         """Bytes received from each holder, as they were on the wire."""
         self._preferred: list[PartialContent] = []
+        self._awaited: frozenset[Digest] = frozenset()
+        """The contents that viewers wait for."""
+        self._is_shared = False
+        """Whether several holders are compared, so that their windows follow their speeds."""
         self._contents: list[PartialContent] = []
         self._by_root: dict[Digest, PartialContent] = {}
         for entry in self.entries:
@@ -236,8 +208,12 @@ class FetchPlan:
 
     @property
     def coming(self) -> bool:
-        """Whether any requested leaf is still in flight."""
-        return any(holder.flight for holder in self._holders.values())
+        """Whether any leaf is in flight that has not arrived from another holder."""
+        return any(
+            self._by_root[root].asked.get(index) == holder.node
+            for holder in self._holders.values()
+            for root, index in holder.flight
+        )
 
     def _has(self, entry: InstanceEntry) -> bool:
         # A root covers the size, so an entry with another size, or without content, is false.
@@ -267,8 +243,36 @@ class FetchPlan:
             self._exclude(content, node)
         for root, index in list(holder.flight):
             self._release(self._by_root[root], index, node)
-        for root in list(holder.lists):
-            self._forget_list(self._by_root[root], node)
+        self._compare_speeds()
+
+    def note_speeds(self, speeds: Mapping[NodeId, float | None]) -> None:
+        """Record the bytes per second that the holders send on the wire; None if unknown.
+
+        Include the holders that are still being dialled. Otherwise the first to answer would get a
+        full window, however slow it is.
+        """
+        self._is_shared = len(speeds) > 1
+        for holder in self._holders.values():
+            holder.bytes_s = speeds.get(holder.node)
+        self._compare_speeds()
+
+    def _compare_speeds(self) -> None:
+        """Decide which holders are spared."""
+        holders = self._holders.values()
+        for holder in holders:
+            faster = frozenset(other.node for other in holders if other.outpaces(holder))
+            if holder.outpaced_by - faster:
+                # While it was spared, `next_wants` has removed contents from its queue.
+                holder.queue = [content.position for content in self._contents if not content.whole]
+            holder.outpaced_by = faster
+
+    def is_spared(self, node: NodeId) -> bool:
+        """Whether another holder is far faster than this one."""
+        return node in self._holders and bool(self._holders[node].outpaced_by)
+
+    def is_sending(self, node: NodeId) -> bool:
+        """Whether any leaf is in flight from this holder."""
+        return node in self._holders and bool(self._holders[node].flight)
 
     def _exclude(self, content: PartialContent, node: NodeId) -> None:
         if node in content.holders:
@@ -289,6 +293,8 @@ class FetchPlan:
         ranges: list[tuple[Digest, int, int]] = []
         waiting: set[int] = set()
         preferred = self._preferred[::-1]
+        if self._awaited:
+            free = self._take_over(holder, free, ranges, only=self._awaited)
         while (
             (preferred or holder.queue)
             and free > 0
@@ -300,9 +306,11 @@ class FetchPlan:
             content = self._contents[heappop(holder.queue)] if is_queued else preferred.pop()
             if content.position in waiting or content.settled or node not in content.holders:
                 continue
+            if not content.holders.isdisjoint(holder.outpaced_by):
+                continue
             if not content.listed:
-                if content.list_from is None and holder.may_list(content.count * 32):
-                    content.list_from = node
+                # Lists are small, so each holder is asked, and none waits for a slow one's list.
+                if content.root not in holder.lists and holder.may_list(content.count * 32):
                     holder.lists[content.root] = content.count * 32
                     lists.append(content.root)
             else:
@@ -311,19 +319,28 @@ class FetchPlan:
                 waiting.add(content.position)
         for position in sorted(waiting):
             heappush(holder.queue, position)
+        self._take_over(holder, free, ranges)
         return Wants(tuple(lists), tuple(ranges))
 
-    def _window(self, holder: "_Holder") -> int:
-        return round(self.window_bytes * holder.factor)
+    def _wire_window(self, holder: _Holder) -> int:
+        """The bytes on the wire that may be in flight from a holder."""
+        if not self._is_shared:
+            return self.window_bytes
+        return min(self.window_bytes, round((holder.bytes_s or 0) * AHEAD_S) + LEAF_BYTES)
 
-    def _may_ask(self, holder: "_Holder") -> bool:
+    def _window(self, holder: _Holder) -> int:
+        """The plain bytes that may be in flight from a holder."""
+        return round(self._wire_window(holder) * holder.factor)
+
+    def _may_ask(self, holder: _Holder) -> bool:
         free = self._window(holder) - holder.flight_bytes
-        least = min(BATCH_BYTES, max(self.window_bytes - BATCH_BYTES, self.window_bytes // 4))
+        window = self._wire_window(holder)
+        least = min(BATCH_BYTES, max(window - BATCH_BYTES, window // 4))
         return not holder.flight or free >= least
 
     def _take_runs(
         self,
-        holder: "_Holder",
+        holder: _Holder,
         content: PartialContent,
         free: int,
         ranges: list[tuple[Digest, int, int]],
@@ -334,17 +351,50 @@ class FetchPlan:
             for index in run:
                 if free <= 0:
                     break
-                size = content.leaf_bytes(index)
-                content.asked[index] = holder.node
-                holder.flight[content.root, index] = size
-                holder.flight_bytes += size
-                free -= size
+                free -= holder.ask(content, index)
                 taken.append(index)
             ranges.append((content.root, taken[0], len(taken)))
         return free
 
-    def prefer(self, roots: Iterable[Digest]) -> None:
-        """From now on request these contents first, in this order. Replaces the last preference."""
+    def _take_over(
+        self,
+        holder: _Holder,
+        free: int,
+        ranges: list[tuple[Digest, int, int]],
+        only: Collection[Digest] | None = None,
+    ) -> int:
+        """Request leaves that other holders would deliver much later. Return the free bytes.
+
+        With `only`, the leaves of all other contents stay where they are.
+        """
+        own_bytes_s = ASSUMED_BYTES_S if holder.bytes_s is None else holder.bytes_s
+        for other in self._holders.values():
+            if other is holder or other.bytes_s is None or other.node in holder.outpaced_by:
+                continue
+            queued_bytes = other.flight_bytes
+            # Begin at the end of the other's queue, so that the two meet in the middle.
+            for (root, index), size in reversed(other.flight.items()):
+                if free <= 0 or len(holder.flight) >= WINDOW_CHUNKS:
+                    return free
+                # Both times are bytes over speed, compared without a division: a speed can be 0.
+                own_bytes = holder.flight_bytes + size
+                if queued_bytes * own_bytes_s <= TAKEOVER_RATIO * own_bytes * other.bytes_s:
+                    break
+                queued_bytes -= size
+                content = self._by_root[root]
+                is_due = content.asked.get(index) == other.node
+                can_send = holder.node in content.holders and (root, index) not in holder.flight
+                if is_due and can_send and (only is None or root in only):
+                    free -= holder.ask(content, index)
+                    ranges.append((root, index, 1))
+        return free
+
+    def prefer(self, roots: Iterable[Digest], awaited: Iterable[Digest] = ()) -> None:
+        """From now on request these contents first, in this order. Replaces the last preference.
+
+        Viewers wait for the `awaited` contents, so their leaves are taken over before all others.
+        """
+        self._awaited = frozenset(awaited)
         self._preferred = [self._by_root[root] for root in roots if root in self._by_root]
 
     # ------------------------------------------------------------ answers
@@ -376,13 +426,20 @@ class FetchPlan:
         """Record that a leaf has arrived. If this returns True, verify it and call `checked`.
 
         The leaf frees its part of the holder's window at once, so that the holder need not wait for
-        this node's disk.
+        this node's disk. Of a leaf that was requested twice only the first copy is verified,
+        because the stage would call a second one wrong.
         """
-        holder = self._holders.get(node)
-        if holder is not None:
-            holder.flight_bytes -= holder.flight.pop((root, index), 0)
         content = self._by_root.get(root)
-        return content is not None and content.asked.get(index) == node
+        if content is None:
+            return False
+        senders = self._senders(root, index)
+        if node in senders:
+            holder = self._holders[node]
+            holder.flight_bytes -= holder.flight.pop((root, index))
+            is_first = content.asked.get(index) in senders
+            if is_first:
+                content.asked[index] = node
+        return content.asked.get(index) == node
 
     def note_sizes(self, node: NodeId, size_bytes: int, wire_bytes: int) -> None:
         """Record the plain size of a received leaf, and its size on the wire."""
@@ -413,8 +470,7 @@ class FetchPlan:
         if content is None or not content.lacks(index):
             return LeafAccepted()
         if not right:
-            if content.asked.get(index) == node:
-                del content.asked[index]
+            self._release(content, index, node)
             return self._wrong(node, content, index)
         content.add(index)
         return self._accepted(content)
@@ -437,6 +493,7 @@ class FetchPlan:
             holder.flight_bytes -= holder.flight.pop((root, index))
             self._release(content, index, node)
         self._forget_list(content, node)
+        self._offer(content)  # also to the holders that were spared for this one
 
     def _wrong(self, node: NodeId, content: PartialContent, index: int | None) -> Bad:
         self._exclude(content, node)
@@ -453,17 +510,23 @@ class FetchPlan:
     # ------------------------------------------------------------ requests that go to others
 
     def _release(self, content: PartialContent, index: int, node: NodeId) -> None:
-        if content.asked.get(index) == node:
+        """Expect a leaf no longer from this holder, but from one that has it in flight, or any."""
+        if content.asked.get(index) != node:
+            return
+        if senders := self._senders(content.root, index):
+            content.asked[index] = senders[0]
+        else:
             del content.asked[index]
             self._offer(content)
+
+    def _senders(self, root: Digest, index: int) -> list[NodeId]:
+        """The holders from which a leaf is in flight."""
+        return [node for node, holder in self._holders.items() if (root, index) in holder.flight]
 
     def _forget_list(self, content: PartialContent, node: NodeId) -> None:
         holder = self._holders.get(node)
         if holder is not None:
             holder.lists.pop(content.root, None)
-        if content.list_from == node:
-            content.list_from = None
-            self._offer(content)
 
     def _offer(self, content: PartialContent) -> None:
         """Queue a content at each of its holders, because some of its leaves can be requested."""

@@ -2,19 +2,19 @@
 
 `HolderSessions` connects to all holders, gets their manifests, and requests the leaves that the
 plan assigns to each. It dials a lost holder again if that has sent anything useful since the last
-dial. Meanwhile others are asked for its leaves.
+dial. Meanwhile others are asked for its leaves. It also measures the holders' speeds for the plan.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import trio
 
 from meshpacs.archive.writers.staging import ReceivedLeaf, WrongLeaf
 from meshpacs.common.errors import PeerFault, Refused, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
-from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.instances import DIGEST_BYTES, InstanceEntry, is_leaf
 from meshpacs.common.limits import MAX_PARALLEL_LINKS
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import joined, phrase
@@ -23,9 +23,10 @@ from meshpacs.compression.codecs import Buffer, Undecodable
 from meshpacs.compression.compressor import Codecs
 from meshpacs.compression.dictionaries import DictionaryTable, ReceivedDictionary
 from meshpacs.mesh.fetching.bulk_client import Answer, Bulk, BulkClient
-from meshpacs.mesh.fetching.bulk_server import STALL_S
+from meshpacs.mesh.fetching.bulk_server import IDLE_S, STALL_S
 from meshpacs.mesh.fetching.chunk_decoder import ChunkDecoder, LeafKey
 from meshpacs.mesh.fetching.fetch_plan import Bad, FetchPlan, LeafAccepted
+from meshpacs.mesh.fetching.holder_speed import SAMPLE_S, HolderSpeed
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
 from meshpacs.mesh.fetching.parallel_links import ParallelLinks, until_slow
@@ -40,6 +41,12 @@ FIRST_PAUSE_S = 0.5
 """Seconds until a lost holder is dialled again. Doubled each time."""
 
 LONGEST_PAUSE_S = 4.0
+
+STALE_S = IDLE_S / 4
+"""Seconds after which an idle link is not used again, such as that to a spared holder.
+
+The holder may have closed it, or a router may have forgotten it.
+"""
 
 MAY_HOLD_BACK = phrase("If that node was restored, it may hold the study back: see its health.")
 """For a holder that closes the link without a manifest. The protocol has no temporary refusal."""
@@ -56,6 +63,8 @@ class StudyTransfer(Mutable):
     """A nursery that outlives each link, so that a leaf list is used even if its holder is lost."""
     starting: defaultdict[Digest, trio.Lock] = field(default_factory=lambda: defaultdict(trio.Lock))
     """A lock per root, held while an instance of several leaves is started."""
+    first_digests: dict[Digest, bytes] = field(default_factory=dict)
+    """By root, the first digest of each verified leaf list: that leaf can be a dictionary."""
 
 
 class _HolderLink(Mutable):
@@ -66,6 +75,32 @@ class _HolderLink(Mutable):
     window: ParallelLinks | None
     """None if the holder accepts no parallel links: then only the plan's window applies."""
     dictionaries: DictionaryTable[ReceivedDictionary] = field(default_factory=DictionaryTable)
+    answered_s: float = field(default_factory=trio.current_time)
+    """When the last answer arrived."""
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the link has been idle for so long that it may be gone."""
+        return not self.client.is_waiting and trio.current_time() > self.answered_s + STALE_S
+
+
+class _StaleLink(Unavailable):
+    """A holder is needed again after a long time, and must be dialled anew."""
+
+
+class _Session(Mutable):
+    """The links to one holder, from the dial until they are closed."""
+
+    speed: HolderSpeed
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    counted_bytes: dict[BulkClient, int] = field(default_factory=dict)
+    """The links that carry leaves, each with its received bytes at the last sample."""
+
+    def take_new_bytes(self) -> int:
+        """The bytes that the links have received since the last call."""
+        before = sum(self.counted_bytes.values())
+        self.counted_bytes = {client: client.received_bytes for client in self.counted_bytes}
+        return sum(self.counted_bytes.values()) - before
 
 
 class HolderSessions:
@@ -116,17 +151,45 @@ class HolderSessions:
         """Number of leaves that are not verified yet, by holder."""
         self.changed = trio.Event()
         """An event that is set, and replaced, whenever there may be new leaves to request."""
-        self._links: dict[NodeId, trio.CancelScope] = {}
+        self._open_sessions: dict[NodeId, _Session] = {}
+        self._compares_speeds = False
         self._transfer: StudyTransfer | None = None
         self._started = trio.Event()
 
-    def start(self, transfer: StudyTransfer) -> None:
-        """Start to request leaves."""
+    def start(self, transfer: StudyTransfer, *, compares_speeds: bool) -> None:
+        """Start to request leaves. With `compares_speeds`, each holder is asked by its speed."""
         self._transfer = transfer
-        for holder, (_, verified) in self.manifests.items():
-            if holder in self._links:
-                transfer.plan.add_holder(holder, [entry.root for entry in verified.held])
+        self._compares_speeds = compares_speeds
+        for holder in self.manifests:
+            if holder in self._open_sessions:
+                self._add_to_plan(transfer.plan, holder)
+        if compares_speeds:
+            transfer.tasks.start_soon(self._measure, transfer.plan)
         self._started.set()
+
+    def _add_to_plan(self, plan: FetchPlan, holder: NodeId) -> None:
+        _, verified = self.manifests[holder]
+        plan.add_holder(holder, [entry.root for entry in verified.held])
+        if self._compares_speeds:
+            self._report_speeds(plan)
+
+    async def _measure(self, plan: FetchPlan) -> None:
+        """Sample the holders' speeds and report them to the plan, until cancelled."""
+        while True:
+            began_s = trio.current_time()
+            await trio.sleep(SAMPLE_S)
+            for holder, session in self._open_sessions.items():
+                size = session.take_new_bytes()
+                if plan.is_sending(holder):
+                    session.speed.add(size, trio.current_time() - began_s)
+            self._report_speeds(plan)
+            self._request_more()
+
+    def _report_speeds(self, plan: FetchPlan) -> None:
+        speeds: dict[NodeId, float | None] = dict.fromkeys([*self.connecting, *self.awaited])
+        for holder, session in self._open_sessions.items():
+            speeds[holder] = session.speed.bytes_s
+        plan.note_speeds(speeds)
 
     def _note_change(self) -> None:
         self._request_more()
@@ -193,6 +256,8 @@ class HolderSessions:
             try:
                 await self._connect(holder)
                 break
+            except _StaleLink:
+                last_progress = -1  # nothing has failed
             except PeerFault as fault:
                 self._blame(holder, fault.what)
                 why = fault.what
@@ -224,12 +289,14 @@ class HolderSessions:
     async def _connect(self, holder: NodeId) -> None:
         async with self._bulk(holder) as link:
             self._connected.add(holder)
-            with trio.CancelScope() as scope:
-                self._links[holder] = scope
-                try:
-                    await self._use(holder, BulkClient(link, self._stall_s))
-                finally:
-                    del self._links[holder]
+            client = BulkClient(link, self._stall_s)
+            session = _Session(HolderSpeed(client.recent_bytes_s))
+            self._open_sessions[holder] = session
+            try:
+                with session.scope:
+                    await self._use(holder, client)
+            finally:
+                del self._open_sessions[holder]
 
     async def _use(self, holder: NodeId, client: BulkClient) -> None:
         # Asked on each link, because this request names the user for the holder's audit log.
@@ -244,8 +311,7 @@ class HolderSessions:
             await self._started.wait()
         transfer = self._transfer
         assert transfer is not None
-        # `start` may have done this already.
-        transfer.plan.add_holder(holder, [entry.root for entry in self.manifests[holder][1].held])
+        self._add_to_plan(transfer.plan, holder)  # `start` may have done this already
         self.connecting.pop(holder, None)
         self._note_change()
         with ungrouped():
@@ -253,6 +319,8 @@ class HolderSessions:
                 nursery.start_soon(self._use_link, transfer, holder, client)
                 if client.more_links:
                     await until_slow(client)
+                    while transfer.plan.is_spared(holder):
+                        await until_slow(client)
                     for _ in range(MAX_PARALLEL_LINKS - 1):
                         nursery.start_soon(self._add_link, transfer, holder)
 
@@ -273,6 +341,7 @@ class HolderSessions:
 
     async def _use_link(self, transfer: StudyTransfer, holder: NodeId, client: BulkClient) -> None:
         link = _HolderLink(holder, client, ParallelLinks() if client.more_links else None)
+        self._open_sessions[holder].counted_bytes[client] = client.received_bytes
         with ungrouped():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._send_requests, transfer, link)
@@ -286,6 +355,8 @@ class HolderSessions:
         while True:
             changed = self.changed
             wants = transfer.plan.next_wants(link.holder, window.free_bytes() if window else None)
+            if wants and link.is_stale:
+                raise _StaleLink("The link has been idle for too long.")
             if window:
                 window.note_requested(wants.ranges, entries)
             if wants.lists:
@@ -298,6 +369,7 @@ class HolderSessions:
 
     async def _process(self, transfer: StudyTransfer, link: _HolderLink, answer: Answer) -> None:
         holder = link.holder
+        link.answered_s = trio.current_time()
         if link.window:
             link.window.note_answer(answer)
         match answer:
@@ -333,16 +405,18 @@ class HolderSessions:
         decode = None
         if isinstance(chunk, messages.CompressedChunk):
             decode = self._decoder.receive(holder, link.dictionaries, entry, chunk)
-        if not wanted:  # another holder has sent it as well
-            self._decoder.checked(key, b"")
+        if wanted:
+            self._unchecked[holder] += 1
+            if decode is None:
+                transfer.writer.add(entry, chunk.index, holder, chunk.data)
+            else:  # the link is read meanwhile
+                transfer.tasks.start_soon(self._decode, transfer, key, decode)
+        elif decode is not None and self._decoder.is_dictionary(key):
+            transfer.tasks.start_soon(self._keep_dictionary, transfer, key, decode)
+        else:  # another holder has sent it first
+            self._decoder.discard(key)
             transfer.writer.release(size)
             self._note_change()
-            return
-        self._unchecked[holder] += 1
-        if decode is None:
-            transfer.writer.add(entry, chunk.index, holder, chunk.data)
-        else:  # the link is read meanwhile
-            transfer.tasks.start_soon(self._decode, transfer, key, decode)
 
     async def _decode(
         self, transfer: StudyTransfer, key: LeafKey, decode: Callable[[], Awaitable[Buffer]]
@@ -356,6 +430,22 @@ class HolderSessions:
         else:
             transfer.writer.add(transfer.entries[root], index, holder, data)
 
+    async def _keep_dictionary(
+        self, transfer: StudyTransfer, key: LeafKey, decode: Callable[[], Awaitable[Buffer]]
+    ) -> None:
+        """Verify a duplicate without writing it, because later chunks are compressed against it."""
+        _, root, index = key
+        entry = transfer.entries[root]
+        digest = transfer.first_digests.get(root, b"")
+        verified: Buffer = b""
+        with suppress(Undecodable, Unavailable):
+            data = await decode()
+            if await trio.to_thread.run_sync(is_leaf, entry.content, digest, index, data):
+                verified = data
+        self._decoder.checked(key, verified)
+        transfer.writer.release(entry.leaf_bytes(index))
+        self._note_change()
+
     # ------------------------------------------------------------ verification
 
     async def _start_instance(
@@ -368,6 +458,7 @@ class HolderSessions:
             if transfer.plan.needs_list(entry.root):
                 try:
                     present = await transfer.writer.begin(entry, leaves, holder)
+                    transfer.first_digests[entry.root] = leaves[:DIGEST_BYTES]
                 except WrongLeaf:
                     present = None
                 except Refused:
@@ -406,5 +497,5 @@ class HolderSessions:
         self._blame(bad.node, f"It sent {what} for a content.")
         if bad.dropped:
             self.lost[bad.node] = "it repeatedly sent wrong bytes"
-            if link := self._links.get(bad.node):
-                link.cancel()
+            if session := self._open_sessions.get(bad.node):
+                session.scope.cancel()

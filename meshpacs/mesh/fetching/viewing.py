@@ -54,6 +54,10 @@ class Viewing:
             uids += (order[place] for place in places if 0 <= place < len(order))
         return (self._roots[uid] for uid in dict.fromkeys(uids) if uid in self._roots)
 
+    def awaited_roots(self) -> list[Digest]:
+        """The contents that viewers wait for. Call `first` before."""
+        return [self._roots[uid] for uid in self.awaited if uid in self._roots]
+
     def window_bytes(self, now_s: float, received_bytes: int) -> int:
         """The bytes to request ahead, given the total received so far."""
         self._arrivals.append((now_s, received_bytes))

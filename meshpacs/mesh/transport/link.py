@@ -43,6 +43,10 @@ BATCH_MESSAGES = 128
 BATCH_BYTES = 64 * limits.KIB
 """Size at which a write of several messages ends, so that a `Ping` never waits for long."""
 
+RECENT_S = 600.0
+"""Seconds for which a measured bandwidth counts as recent. A holder that is spared because of it is
+measured again afterwards."""
+
 OVERLAP_S = limits.HANDSHAKE_TIMEOUT_S + 2
 """Two links that became ready within this time were dialled at the same time: a handshake takes at
 most `HANDSHAKE_TIMEOUT_S`, and both sides see a link become ready within a round trip."""
@@ -298,6 +302,13 @@ class Link:
     def measure(self, bandwidth: Speed) -> None:
         """Continue the bandwidth measurement of earlier links. Each `WantChunks` reports it."""
         self._channel.bandwidth = bandwidth
+
+    @property
+    def recent_bytes_s(self) -> int | None:
+        """The bandwidth from the peer, if this link or an earlier one has measured it recently."""
+        bandwidth = self._channel.bandwidth
+        is_recent = trio.current_time() < bandwidth.sampled_s + RECENT_S
+        return bandwidth.bytes_s if is_recent else None
 
     def _with_line(self, message: Message) -> Message:
         if isinstance(message, WantChunks) and message.codecs:

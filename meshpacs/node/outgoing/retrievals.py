@@ -249,7 +249,7 @@ class Retrievals:
             held = HeldInstances(selection, selection.of(local.present))
             yield self._stream(held, open_study, checked)
             return
-        located = located_at(checked.differing, checked.report, self._context.node)
+        located = located_at(checked.differing, checked.rows, checked.report, self._context.node)
         async with self._fetcher.fetch(selection, located=located) as following:
             fetch = following.fetch
             await fetch.wait_for_entries()

@@ -9,11 +9,13 @@ import pytest
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.instances import InstanceEntry, leaf_count
 from meshpacs.common.limits import LEAF_BYTES
-from meshpacs.mesh.fetching import fetch_plan
+from meshpacs.mesh.fetching import fetch_plan, partial_content
 from meshpacs.mesh.fetching.fetch_plan import LISTS, MAX_WRONG, Bad, FetchPlan, LeafAccepted, Wants
 
 ANNA, BERT, CARL = (NodeId(letter * 32) for letter in (b"a", b"b", b"c"))
 NOTHING = Wants()
+SLOW = 250_000
+FAST = 6_250_000
 
 
 class Instance:
@@ -191,7 +193,7 @@ def test_holders_share_the_leaves_of_a_large_content() -> None:
     big = large("x", 10)
     plan = planned([big], ANNA, BERT, window_bytes=4 * LEAF_BYTES)
     assert plan.next_wants(ANNA) == Wants((big.root,), ())
-    assert plan.next_wants(BERT) == NOTHING
+    assert plan.next_wants(BERT) == Wants((big.root,), ())
     assert plan.needs_list(big.root)
     assert plan.listed(ANNA, big.root, 0) == LeafAccepted()
     assert not plan.needs_list(big.root)
@@ -211,7 +213,7 @@ def test_the_number_of_requested_lists_is_limited() -> None:
     plan = planned(several, ANNA)
     plan._holders[ANNA].lists.update({Digest(bytes([n]) * 32): 64 for n in range(LISTS - 1)})
     assert plan.next_wants(ANNA).lists == (several[0].root,)
-    plan._holders[ANNA].lists.clear()
+    plan._holders[ANNA].lists = {several[0].root: 64}
     assert plan.next_wants(ANNA).lists == (several[1].root, several[2].root)
 
 
@@ -236,7 +238,7 @@ def test_a_plan_without_entries_is_done() -> None:
 def test_leaves_far_after_the_first_missing_one_are_not_requested(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(fetch_plan, "SPREAD_LEAVES", 6)
+    monkeypatch.setattr(partial_content, "SPREAD_LEAVES", 6)
     monkeypatch.setattr(fetch_plan, "BATCH_BYTES", 2 * LEAF_BYTES)
     big, other = large("x", 12), large("y", 4)
     plan = planned([big, other], ANNA, BERT, window_bytes=3 * LEAF_BYTES)
@@ -260,6 +262,85 @@ def test_the_number_of_skipped_contents_is_limited(monkeypatch: pytest.MonkeyPat
     assert plan.next_wants(ANNA) == NOTHING
 
 
+# ---------------------------------------------------------------- unequal holders
+
+
+def requested_roots(wants: Wants) -> list[Digest]:
+    return [root for root, _, _ in wants.ranges]
+
+
+def test_each_holder_is_asked_for_a_second_of_its_speed_and_one_leaf() -> None:
+    plan = planned(small(*map(str, range(20)), size=LEAF_BYTES), ANNA, BERT)
+    plan.note_speeds({ANNA: LEAF_BYTES, BERT: 4 * LEAF_BYTES})
+    assert len(plan.next_wants(ANNA).ranges) == 2
+    assert len(plan.next_wants(BERT).ranges) == 5
+
+
+@pytest.mark.parametrize(("dialled", "leaves"), [((), 8), ((BERT,), 1)])
+def test_the_only_holder_gets_a_full_window_unless_another_is_being_dialled(dialled, leaves):
+    plan = planned(small(*map(str, range(20)), size=LEAF_BYTES), ANNA)
+    plan.note_speeds(dict.fromkeys((ANNA, *dialled)))
+    assert len(plan.next_wants(ANNA).ranges) == leaves
+
+
+@pytest.mark.parametrize("failure", ["leaves", "freezes", "lacks it", "sends wrong bytes"])
+def test_a_spared_holder_sends_only_what_the_fast_one_cannot(failure: str) -> None:
+    common, rare = small("a", "b")
+    plan = planned([common, rare], ANNA)
+    plan.add_holder(BERT, [common.root])
+    plan.note_speeds({ANNA: SLOW, BERT: FAST})
+    assert requested_roots(plan.next_wants(ANNA)) == [rare.root]
+    assert requested_roots(plan.next_wants(BERT)) == [common.root]
+    assert plan.next_wants(ANNA) == NOTHING
+    match failure:
+        case "leaves":
+            plan.drop_holder(BERT)
+        case "freezes":
+            plan.note_speeds({ANNA: SLOW, BERT: 0})
+        case "lacks it":
+            plan.missing(BERT, common.root)
+        case "sends wrong bytes":
+            plan.checked(BERT, common.root, 0, right=False)
+    assert requested_roots(plan.next_wants(ANNA)) == [common.root]
+
+
+def requested_twice(one: Instance) -> FetchPlan:
+    plan = planned([one], ANNA, BERT)
+    assert plan.next_wants(ANNA)
+    plan.note_speeds({ANNA: FAST, BERT: FAST})
+    assert plan.next_wants(BERT) == NOTHING
+    plan.note_speeds({ANNA: SLOW, BERT: FAST})
+    assert requested_roots(plan.next_wants(BERT)) == [one.root]
+    return plan
+
+
+@pytest.mark.parametrize(("first", "second"), [(ANNA, BERT), (BERT, ANNA)])
+def test_of_a_leaf_that_is_requested_twice_the_first_copy_is_used(first, second) -> None:
+    (one,) = small("a")
+    plan = requested_twice(one)
+    assert plan.came(first, one.root, 0)
+    assert not coming(plan)
+    assert not plan.came(second, one.root, 0)
+
+
+@pytest.mark.parametrize(("first", "second"), [(ANNA, BERT), (BERT, ANNA)])
+def test_the_second_copy_of_a_leaf_replaces_a_wrong_first_one(first, second) -> None:
+    (one,) = small("a")
+    plan = requested_twice(one)
+    assert plan.checked(first, one.root, 0, right=False) == Bad(first, one.root, 0, dropped=False)
+    assert plan.next_wants(second) == NOTHING
+    assert plan.came(second, one.root, 0)
+
+
+def test_a_holder_with_other_work_takes_over_only_what_a_viewer_waits_for() -> None:
+    a, b, *rest = instances = small(*map(str, range(99)), size=LEAF_BYTES // 2)
+    plan = planned(instances, ANNA, BERT, window_bytes=LEAF_BYTES)
+    assert requested_roots(plan.next_wants(ANNA)) == [a.root, b.root]
+    plan.note_speeds({ANNA: SLOW, BERT: FAST})
+    plan.prefer([a.root], awaited=[a.root])
+    assert requested_roots(plan.next_wants(BERT)) == [a.root, rest[0].root]
+
+
 # ---------------------------------------------------------------- holders fail
 
 
@@ -267,10 +348,10 @@ def test_leaves_of_a_lost_holder_are_requested_from_another() -> None:
     big, one = large("x", 2), *small("a")
     plan = planned([big, one], ANNA, BERT)
     assert plan.next_wants(ANNA) == Wants((big.root,), ((one.root, 0, 1),))
-    assert plan.next_wants(BERT) == NOTHING
+    assert plan.next_wants(BERT) == Wants((big.root,), ())
     plan.drop_holder(ANNA)
     plan.drop_holder(ANNA)
-    assert plan.next_wants(BERT) == Wants((big.root,), ((one.root, 0, 1),))
+    assert plan.next_wants(BERT) == Wants((), ((one.root, 0, 1),))
     plan.drop_holder(BERT)
     assert stuck(plan)
     assert plan.lacking == (big.entry, one.entry)
@@ -392,9 +473,12 @@ def test_an_entry_with_a_false_size_is_never_complete() -> None:
 # ---------------------------------------------------------------- all at once
 
 
-@pytest.mark.parametrize("seed", range(40))
-def test_with_random_failures_every_leaf_is_verified_once(seed: int) -> None:
-    """Three holders, each with a queue of its own; one lies, one loses things, one is honest."""
+@pytest.mark.parametrize("seed", range(100))
+def test_each_leaf_is_written_once_and_no_honest_holder_is_blamed(seed: int) -> None:
+    """Three holders, each with a queue of its own; one lies, one loses things, one is honest.
+
+    Their speeds and the image that a viewer waits for change at random.
+    """
     rng = Random(seed)
     instances = [
         Instance(f"i{n}", rng.choice([10, 1000, LEAF_BYTES, 2 * LEAF_BYTES + 5, 9 * LEAF_BYTES]))
@@ -416,6 +500,13 @@ def test_with_random_failures_every_leaf_is_verified_once(seed: int) -> None:
     for _ in range(20_000):
         if plan.done:
             break
+        if rng.random() < 0.2:
+            speeds = [None, 0, SLOW, 4 * SLOW, FAST]
+            plan.note_speeds({node: rng.choice(speeds) for node in queues})
+            viewed = rng.sample(list(by_root), 1)
+            plan.prefer(viewed, awaited=viewed)
+        for holder in plan._holders.values():
+            assert holder.flight_bytes == sum(holder.flight.values()), f"seed {seed}"
         for node, queue in queues.items():
             wants = plan.next_wants(node)
             queue.extend((root, None) for root in wants.lists)
@@ -425,9 +516,13 @@ def test_with_random_failures_every_leaf_is_verified_once(seed: int) -> None:
                 for i in range(start, start + count)
             )
         if here and rng.random() < 0.5:
-            node, root, index = here.pop(0)
+            node, root, index = here.pop(rng.randrange(len(here)))
+            if rng.random() < 0.05:  # its codec has failed
+                plan.ask_again(node, root, index)
+                continue
             right = node != liar or rng.random() < 0.8
             outcome = plan.checked(node, root, index, right=right)
+            assert isinstance(outcome, Bad) != right, f"seed {seed}"
             if right:
                 assert (root, index) not in got, f"seed {seed}"
                 got.add((root, index))
@@ -443,9 +538,14 @@ def test_with_random_failures_every_leaf_is_verified_once(seed: int) -> None:
         elif node == loser and rng.random() < 0.02:
             plan.drop_holder(node)
             queues[node].clear()
+            if rng.random() < 0.5:  # it is dialled again
+                plan.add_holder(node, by_root)
         elif wanted is None:
-            plan.listed(node, root, None if node == liar and rng.random() < 0.2 else 0)
+            right = node != liar or rng.random() < 0.8
+            outcome = plan.listed(node, root, 0 if right else None)
+            assert not (right and isinstance(outcome, Bad)), f"seed {seed}"
         elif plan.came(node, root, wanted):
+            assert (root, wanted) not in {*got, *(leaf[1:] for leaf in here)}, f"seed {seed}"
             here.append((node, root, wanted))
     assert plan.done, f"seed {seed}"
     assert got == {(i.root, n) for i in instances for n in range(i.count)}, f"seed {seed}"
