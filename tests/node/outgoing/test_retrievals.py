@@ -1,6 +1,7 @@
 """Retrievals tell replication which studies are used, and bring first what a viewer shows."""
 
 import json
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
@@ -8,6 +9,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.fetch_results import NoHolderFound
+from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.fetch_plan import FetchPlan
 from meshpacs.mesh.fetching.selection import Selection
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
@@ -140,3 +142,31 @@ async def test_a_fetch_waits_while_instances_of_its_study_are_removed(tmp_path):
                 await wait_all_tasks_blocked()
                 assert not fetcher.is_fetching(uid)
         assert done
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize("frozen_name", ["owner", "other holder"])
+async def test_a_frozen_holder_with_the_same_images_delays_no_retrieval(tmp_path, frozen_name):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord, sued = await two_clinics(mesh, tmp_path)
+        ost = await mesh.member("Ost", nord)
+        await trio.sleep(5)
+        await nord.fetch(STUDY)
+        frozen = sued if frozen_name == "owner" else nord
+        fetcher = ost.service.retrievals._fetcher
+        bulk = fetcher._services.bulk
+
+        @asynccontextmanager
+        async def dial(holder):
+            if holder == frozen.context.node:
+                await trio.sleep_forever()
+            async with bulk(holder) as link:
+                yield link
+
+        fetcher._services = replace(fetcher._services, bulk=dial)
+        began_s = trio.current_time()
+        async with ost.service.retrievals.retrieve(STUDY) as source:
+            assert len([entry async for entry in source]) == 12
+            assert not source.may_lack
+            assert not any(member.is_missing for member in source.report.members)
+        assert trio.current_time() - began_s < 1
