@@ -26,7 +26,7 @@ from meshpacs.mesh.transport.link import Link, Precedence
 from meshpacs.mesh.transport.listener import Listener
 from meshpacs.mesh.transport.local_network import LocalNetwork
 from meshpacs.mesh.transport.metrics import Meters
-from meshpacs.mesh.transport.pacer import CopyPacer
+from meshpacs.mesh.transport.pacing.pacer import CopyPacer
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.mesh.transport.relay_quotas import RelayLimits, RelayQuotas
 from meshpacs.node.core.config_file import ConfigFile

@@ -12,7 +12,7 @@ from meshpacs.compression.speed import Speed
 from meshpacs.mesh.protocol.effects import Effect
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Ping, Pong
 from meshpacs.mesh.transport.link import Connection, Count, LinkMeter
-from meshpacs.mesh.transport.pacer import CopyPacer
+from meshpacs.mesh.transport.pacing.pacer import CopyPacer
 from meshpacs.query.query import Query, Scope
 
 ANNA = NodeId(b"a" * 32)

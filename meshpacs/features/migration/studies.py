@@ -16,7 +16,7 @@ from meshpacs.features.migration.patients import PatientCheck
 from meshpacs.features.migration.source import Part, Session, Source
 from meshpacs.features.migration.store import Compared, MigrationStore, Result, State
 from meshpacs.features.migration.views import Finding, Remark
-from meshpacs.mesh.transport.pacer import SMALL_BYTES, TokenBucket
+from meshpacs.mesh.transport.pacing.token_bucket import SMALL_BYTES, TokenBucket
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.incoming.receiver import InstanceReceiver
 

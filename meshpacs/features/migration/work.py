@@ -22,7 +22,7 @@ from meshpacs.features.migration.source import Answer, Keys, Source
 from meshpacs.features.migration.store import MigrationStore, State
 from meshpacs.features.migration.studies import StudyCopier
 from meshpacs.features.migration.views import Completeness, Phase
-from meshpacs.mesh.transport.pacer import TokenBucket
+from meshpacs.mesh.transport.pacing.token_bucket import TokenBucket
 from meshpacs.node.core.context import NodeContext
 
 T = TypeVar("T")

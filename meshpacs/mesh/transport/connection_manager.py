@@ -46,7 +46,7 @@ from meshpacs.mesh.transport.dialer import RelayBusy
 from meshpacs.mesh.transport.duplicate_nodes import DuplicateNodes
 from meshpacs.mesh.transport.link import OVERLAP_S, Link, Precedence
 from meshpacs.mesh.transport.metrics import Meters, is_logged
-from meshpacs.mesh.transport.pacer import CopyPacer
+from meshpacs.mesh.transport.pacing.pacer import CopyPacer
 from meshpacs.mesh.transport.relay_quotas import Traffic
 
 DIRECT_WAITING = 64
@@ -177,12 +177,12 @@ class ConnectionManager:
         self._count = 0
 
     async def run(self, driver: Driver, *, task_status: trio.TaskStatus[None]) -> None:
-        """Run the tasks of dialled links until cancelled."""
+        """Run the tasks of dialled links, and measure the delays for copies, until cancelled."""
         self._driver = driver
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
-            await trio.sleep_forever()
+            await self.pacer.delays.run()
 
     def dialling(self, peer: NodeId) -> bool:
         """Whether a control link is being dialled."""
@@ -218,8 +218,8 @@ class ConnectionManager:
     def post(self, peer: NodeId, message: Message) -> None:
         """Send a message over the control link. If its outbox is full, drop the message."""
         managed = self._control.get(peer)
-        if managed is not None:
-            self._post(managed, message)
+        if managed is not None and self._post(managed, message) and isinstance(message, Ping):
+            self.pacer.delays.note_ping(peer, message)
 
     def send_direct(self, peer: NodeId, message: Message) -> None:
         """Send a message over a direct link, and dial one if needed.
@@ -285,7 +285,8 @@ class ConnectionManager:
         """Whether two processes run with the home (data directory) of the given node."""
         return node in self.duplicates.found
 
-    def _post(self, managed: ManagedLink, message: Message) -> None:
+    def _post(self, managed: ManagedLink, message: Message) -> bool:
+        """Put a message into a link's outbox. Return False if it was dropped."""
         if isinstance(message, Closed) and message.token in managed.incomplete:
             # Name this node as unreached, so that the query's origin asks for the dropped rows.
             del managed.incomplete[message.token]
@@ -294,12 +295,13 @@ class ConnectionManager:
         managed.pings += isinstance(message, Ping)
         if managed.link.post(message):
             managed.active_s = trio.current_time()
-            return
+            return True
         self._note_dropped(managed.peer, message)
         if isinstance(message, Part):
             managed.incomplete[message.token] = None
             if len(managed.incomplete) > MAX_FORWARDED_QUERIES:  # cancelled waves are never closed
                 del managed.incomplete[next(iter(managed.incomplete))]
+        return False
 
     def _note_dropped(self, peer: NodeId, message: Message) -> None:
         meter = self.meters.of(peer)
@@ -529,6 +531,7 @@ class ConnectionManager:
             log.info("link_spare", peer=short(peer), outbound=managed.link.outbound)
             return
         self._control[peer] = managed
+        self.pacer.delays.add_neighbour(peer, managed.link.post)
         self.meters.of(peer).clear_error()
         if old is not None:
             old.ended = True
@@ -550,6 +553,8 @@ class ConnectionManager:
         finally:
             if self._control.get(peer) is managed:
                 del self._control[peer]
+            if peer not in self._control:
+                self.pacer.delays.remove_neighbour(peer)
         goodbye = managed.goodbye
         if goodbye is None:
             self._close_paced_links(managed)
@@ -614,6 +619,8 @@ class ConnectionManager:
             managed.active_s = trio.current_time()
             managed.pings = 0
             self.meters.of(peer).seen(self.meters.wall())
+            if not direct and isinstance(message, Pong):
+                self.pacer.delays.note_pong(peer, message)
             if not direct and self._receive_here(managed, message):
                 return
             if direct and isinstance(message, Pong) and self._is_called(peer):

@@ -32,7 +32,7 @@ from meshpacs.mesh.protocol.messages import (
     WantChunks,
 )
 from meshpacs.mesh.transport.encrypted_stream import EncryptedStream
-from meshpacs.mesh.transport.pacer import CopyPacer
+from meshpacs.mesh.transport.pacing.pacer import CopyPacer, LinkPacer
 
 CLOSE_S = 2.0
 """Seconds to send the rest of the outbox when a link is closed. The whole node stops within 5."""
@@ -317,7 +317,7 @@ class Link:
 
     def _pace_contents(self, messages: Iterable[Message]) -> None:
         if self._pacer and any(isinstance(message, WantChunks) for message in messages):
-            self._channel.pace(self._pacer)
+            self._channel.pace(LinkPacer(self._pacer, self.peer))
             if self.purpose is LinkPurpose.BULK:  # its speed says nothing about a user's next link
                 self.measure(Speed(self._channel.bandwidth.bytes_s))
             self._pacer = None

@@ -21,7 +21,7 @@ from meshpacs.mesh.transport.congestion import ask_for_bbr
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.hole_punching import Punches
 from meshpacs.mesh.transport.link import Link, unexpected_message
-from meshpacs.mesh.transport.pacer import SMALL_BYTES
+from meshpacs.mesh.transport.pacing.token_bucket import SMALL_BYTES
 from meshpacs.mesh.transport.relay_quotas import PIECE_BYTES, RelayQuotas, Traffic
 
 FIRST_MESSAGE_S = 10.0

@@ -15,7 +15,7 @@ import trio
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import KIB, MAX_RELAYED_QUERY_LINKS
 from meshpacs.common.structs import Frozen
-from meshpacs.mesh.transport.pacer import TokenBucket
+from meshpacs.mesh.transport.pacing.token_bucket import TokenBucket
 
 QUERY_BYTES_S = 2_500_000
 """Bandwidth of all relayed queries together: 20 Mbit/s."""

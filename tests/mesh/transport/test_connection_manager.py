@@ -24,7 +24,7 @@ from meshpacs.mesh.transport.connection_manager import (
 from meshpacs.mesh.transport.dialer import RelayBusy
 from meshpacs.mesh.transport.link import OVERLAP_S, Link, Precedence
 from meshpacs.mesh.transport.metrics import CounterView, Meters
-from meshpacs.mesh.transport.pacer import CopyPacer
+from meshpacs.mesh.transport.pacing.pacer import CopyPacer
 from meshpacs.mesh.transport.relay_quotas import Traffic
 from tests.mesh.fakes import ANNA, BERT, CARL, FakeEngine, FakeLink
 

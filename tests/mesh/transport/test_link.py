@@ -30,7 +30,7 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.mesh.transport.encrypted_stream import EncryptedStream
 from meshpacs.mesh.transport.link import CLOSE_S, OVERLAP_S, Link, Precedence
 from meshpacs.mesh.transport.noise import Cipher
-from meshpacs.mesh.transport.pacer import CopyPacer
+from meshpacs.mesh.transport.pacing.pacer import CopyPacer, LinkPacer
 
 ANNA, BERT = NodeId(b"a" * 32), NodeId(b"b" * 32)
 
@@ -377,7 +377,7 @@ async def test_a_limited_copy_has_a_receive_buffer_for_a_tenth_of_a_second() -> 
     ]
     for end in ends:
         end.optimise_for_bulk()
-        end.pace(pacer)
+        end.pace(LinkPacer(pacer, ANNA))
     sizes = []
     while speeds:
         await ends[0].send([(b"one",)])

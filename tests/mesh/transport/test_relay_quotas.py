@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 import trio
 
-from meshpacs.mesh.transport.pacer import SENT_PER_BYTE
+from meshpacs.mesh.transport.pacing.token_bucket import SENT_PER_BYTE
 from meshpacs.mesh.transport.relay_quotas import (
     DAY_S,
     FULL_S,

@@ -29,7 +29,7 @@ from meshpacs.mesh.protocol.messages import Chunk, LinkPurpose
 from meshpacs.mesh.transport.encrypted_stream import WAKING_S, EncryptedStream
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.noise import Cipher
-from meshpacs.mesh.transport.pacer import TRICKLE_BYTES_S, CopyPacer
+from meshpacs.mesh.transport.pacing.pacer import TRICKLE_BYTES_S, CopyPacer, LinkPacer
 from meshpacs.mesh.transport.stalls import LEAST_BYTES_S, unless_stalled
 from meshpacs.query.query import Level, Query, Row
 from tests.mesh.fetching.memory_link import SampleSource, contents
@@ -189,7 +189,7 @@ async def test_all_paced_links_survive_the_lowest_speed(autojump_clock) -> None:
 
     async def copy() -> None:
         mine, theirs, _ = pair(LinkPurpose.COPIES)
-        theirs._channel.pace(pacer)
+        theirs._channel.pace(LinkPacer(pacer, theirs.peer))
         nursery.start_soon(theirs.send, chunk)
         async with unless_stalled(mine, COPY_STALL_S):
             assert await mine.receive() == chunk

@@ -14,7 +14,8 @@ from meshpacs.mesh.protocol.messages import AskSpace, Chunk, LinkPurpose, WantCh
 from meshpacs.mesh.transport.encrypted_stream import STEP_BYTES, EncryptedStream
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.noise import Cipher
-from meshpacs.mesh.transport.pacer import SENT_PER_BYTE, TRICKLE_BYTES_S, CopyPacer
+from meshpacs.mesh.transport.pacing.pacer import TRICKLE_BYTES_S, CopyPacer, LinkPacer
+from meshpacs.mesh.transport.pacing.token_bucket import SENT_PER_BYTE
 
 LINE_BYTES_S = 20e6 / 8
 LIMIT_BYTES_S = 2e6 / 8
@@ -90,7 +91,7 @@ def links(
             address="", outbound=True,
         )  # fmt: skip
         if pacer:
-            stream.pace(pacer)
+            stream.pace(LinkPacer(pacer, link.peer))
         ends.append(link)
     return ends
 
