@@ -15,6 +15,7 @@ from meshpacs.mesh.replication.extra_copies import room_for_extra
 from meshpacs.mesh.replication.lease_schema import EXCLUDED, RESTRICTED, listed, owned_by
 from meshpacs.mesh.replication.lease_table import LEASE_S
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.outgoing.copy_progress import CopyProgress
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
 from meshpacs.node.replication.study_rules import StudyRules
@@ -61,15 +62,17 @@ class CopyReport(Component):
     _store: CopyStore
     _contacts: HourlyContacts
     _rules: StudyRules
+    _progress: CopyProgress
 
-    async def overview(self, speed: float, space: Space) -> CopiesView:
-        """All copies. `speed`: bytes per second that were copied lately; 0 if unknown."""
+    async def overview(self, space: Space) -> CopiesView:
+        """All copies."""
         node = self._context.node
         config = self._context.config.config
         late_s = self._context.clock.wall_s() - LATE_S
         by = _ByMember()
         spaces = self._contacts.spaces.values()
         room = min((room_for_extra(s.offered_bytes, s.used_bytes) for s in spaces), default=0)
+        unfinished = dict(self._progress.unfinished)
 
         def read(con: sqlite3.Connection) -> tuple[_Studies, list[int], list[str]]:
             totals = con.execute(
@@ -81,12 +84,12 @@ class CopyReport(Component):
                 " WHERE decider = ?3 AND wanted >= 0",
                 (config.copies_least, late_s, node, min(room, MAX_COPY_BYTES)),
             ).fetchone()
-            totals += self._absent(con)
+            totals += (*self._absent(con), self._sent_bytes(con, unfinished))
             return self._count(by), [*map(int, totals)], [*self._store.table.lost()]
 
         await self._store.complete_totals()
         studies, totals, lost = await self._store.do(read)
-        owed, owed_bytes, late, held_bytes, missing, deleted = totals
+        owed, owed_bytes, late, held_bytes, missing, deleted, sent_bytes = totals
         allowed = self._context.own_allowed_holders()
         return CopiesView(
             on=True,
@@ -96,7 +99,7 @@ class CopyReport(Component):
             only_here=studies.only_here,
             owed=owed,
             owed_bytes=owed_bytes,
-            ready_s=_seconds(owed_bytes, speed),
+            ready_s=_ready_s(owed_bytes, sent_bytes, self._progress.bytes_s()),
             held=studies.held,
             held_bytes=held_bytes,
             offered_bytes=space.offered_bytes,
@@ -115,6 +118,20 @@ class CopyReport(Component):
             deleted=deleted,
             failing=space.failing,
         )
+
+    def _sent_bytes(
+        self, con: sqlite3.Connection, unfinished: Mapping[tuple[NodeId, str], int]
+    ) -> int:
+        """The part of the owed bytes that has already been sent."""
+        total = 0
+        for (holder, study_uid), sent_bytes in unfinished.items():
+            rows = con.execute(
+                "SELECT bytes FROM studies JOIN offers USING (study_uid)"
+                " WHERE study_uid = ? AND holder = ? AND NOT refused AND lacking > 0",
+                (study_uid, holder),
+            )
+            total += sum(min(sent_bytes, size) for (size,) in rows)
+        return total
 
     def _count(self, by: _ByMember) -> _Studies:
         """Count the studies by the totals of their placements, and fill `by`."""
@@ -301,11 +318,11 @@ _STATES = (
 """The states of a copy that is not simply kept, in the order in which they apply."""
 
 
-def _seconds(size: int, speed: float) -> int | None:
-    """Seconds to copy `size` bytes; None if the speed is unknown."""
-    if not size:
+def _ready_s(owed_bytes: int, sent_bytes: int, bytes_s: float) -> int | None:
+    """Seconds to send the rest of the owed bytes; None if the speed is unknown."""
+    if not owed_bytes:
         return 0
-    return round(size / speed) if speed else None
+    return max(1, round((owed_bytes - sent_bytes) / bytes_s)) if bytes_s else None
 
 
 def _plan(

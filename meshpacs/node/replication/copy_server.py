@@ -31,6 +31,7 @@ from meshpacs.mesh.replication import exchange
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.stalls import unless_stalled
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.outgoing.copy_progress import CopyProgress
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
@@ -52,8 +53,9 @@ class CopyServer(Component):
     _contacts: HourlyContacts
     _proofs: StorageProofs
     _bulk_server: BulkServer
-    _on_copied: Callable[[int], None]
-    """Called when a member has copied studies, with their size."""
+    _progress: CopyProgress
+    _on_copied: Callable[[], None]
+    """Called when a member has copied studies."""
     _rules: StudyRules
     _takeover: Takeover
     _demand: UsageReports
@@ -109,7 +111,9 @@ class CopyServer(Component):
                     leased = [study for study, _ in message.studies]
                     await self._forgotten.note_leases(peer, leased)
                     if not message.groups:
-                        self._on_copied(sum(study.bytes for study in leased))
+                        for study in leased:
+                            self._progress.note_finished(peer, study.study_uid)
+                        self._on_copied()
                         if await self._proofs.note_copied(
                             peer, [lease.study_uid for lease in leased]
                         ):

@@ -1,6 +1,5 @@
 """`Offers`: offers the studies that lack copies to other members, and then those that move."""
 
-from collections import deque
 from collections.abc import Sequence
 from functools import partial
 
@@ -19,12 +18,6 @@ from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.link_pool import LinkPool
-
-SPEED_S = 3 * 3600.0
-"""Seconds in which the speed of copies is measured."""
-
-REPORTS_KEPT = 1_000
-"""Reports from which the speed is computed."""
 
 FIRST_ANSWERS_S = 10.0
 """Seconds to wait after a start for the members to report their space.
@@ -52,33 +45,16 @@ class Offers(Component):
 
     def __post_init__(self) -> None:
         self._clock = self._context.clock
-        self._copied: deque[tuple[float, int]] = deque(maxlen=REPORTS_KEPT)
-        """Time and size of the copies that other members have made."""
         self._postponed: dict[str, float] = {}
         """By study UID, the time until which it is not offered."""
         self.contacts: HourlyContacts
         """Set before the worker runs; the contacts wake it."""
         self.worker = Worker("offers", self._offer_owed, self._times.offer_s, prepare=self._prepare)
 
-    def note_copied(self, size: int) -> None:
-        """Record that another member has copied `size` bytes."""
-        self._copied.append((trio.current_time(), size))
-        self.worker.wake()
-
     def await_former_holders(self, study_uid: str) -> None:
         """Postpone the offers of a study that is back, because its former copies may return."""
         self._postponed[study_uid] = trio.current_time() + FORMER_HOLDERS_S
         self.worker.wake()
-
-    def speed(self) -> float:
-        """Bytes per second that other members have copied lately; 0 if unknown."""
-        now_s = trio.current_time()
-        while self._copied and self._copied[0][0] < now_s - SPEED_S:
-            self._copied.popleft()
-        if not self._copied:
-            return 0.0
-        first_s, _ = self._copied[0]
-        return sum(size for _, size in self._copied) / max(now_s - first_s, 1.0)
 
     async def _prepare(self) -> None:
         """Mark open offers for repetition, and wait until members have reported their space."""

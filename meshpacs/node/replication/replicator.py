@@ -289,7 +289,8 @@ class Replicator:
             on_change=offers.worker.wake,
         )
         offers.contacts = moves.contacts = contacts
-        report = CopyReport(context, store, contacts, self._rules)
+        progress = self._sources.copy_progress
+        report = CopyReport(context, store, contacts, self._rules, progress)
         cache = FetchedCache(
             context, store, self._fetcher, links, contacts, watcher, self._rules, self._is_needed
         )
@@ -303,8 +304,8 @@ class Replicator:
         takeover = Takeover(context, store, self._ownership, recount)
         forgotten = ForgottenInstances(context, store, self._manifests, watcher)
         server = CopyServer(
-            context, store, maker, contacts, proofs, self._bulk_server, offers.note_copied,
-            self._rules, takeover, demand, moves, forgotten,
+            context, store, maker, contacts, proofs, self._bulk_server, progress,
+            offers.worker.wake, self._rules, takeover, demand, moves, forgotten,
         )  # fmt: skip
         return ReplicationParts(
             store, watcher, offers, maker, contacts, demand, proofs, server, report, takeover,
@@ -318,7 +319,7 @@ class Replicator:
         if parts is not None and (own is None or own.answers):
             arriving = await self._catch_up(parts)
             space = await parts.maker.space()
-            view = await parts.report.overview(parts.offers.speed(), space)
+            view = await parts.report.overview(space)
             lost = await self._still_lost(view.lost_studies)
             view = replace(
                 view,

@@ -87,7 +87,7 @@ class CopiesView(Frozen):
     """Coordinated studies with fewer copies than wanted."""
     owed_bytes: int
     ready_s: int | None
-    """Seconds until the owed copies are made, by the speed of the last hours; None if unknown."""
+    """Seconds until the owed copies are made, at the latest transfers' speed; None if unknown."""
     held: int
     """Studies that this node keeps for others."""
     held_bytes: int
