@@ -34,7 +34,6 @@ from meshpacs.features.prefetch.appointments import (
     select_priors,
 )
 from meshpacs.features.prefetch.kept_searches import KeptPlan, KeptSearches
-from meshpacs.features.prefetch.prefetch_links import PrefetchLinks
 from meshpacs.features.prefetch.scheduled_names import ScheduledNames
 from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
@@ -47,6 +46,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.decisions.resolver import Resolver
+from meshpacs.node.outgoing.prefetch_links import PrefetchLinks
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import patient_id_in, study_uid_of
 from meshpacs.node.restrictions.recipients import No, Recipients

@@ -5,7 +5,6 @@ from functools import partial
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.features.migration.migration import Migration
 from meshpacs.features.prefetch.kept_searches import KeptSearches
-from meshpacs.features.prefetch.prefetch_links import PrefetchLinks
 from meshpacs.features.prefetch.prefetcher import Prefetcher
 from meshpacs.features.prefetch.scheduled_names import ScheduledNames
 from meshpacs.features.prefetch.worklist import appointments
@@ -25,7 +24,7 @@ def set_up(node: NodeService, migration: Migration) -> Prefetcher:
     kept = KeptSearches(node.context, node.finder, node.recipients.secret_patients, is_closed)
     prefetcher = Prefetcher(
         node.context, node.patients, node.recipients, is_restricted, node.fetcher,
-        PrefetchLinks(node.context, node.member_sources, node.codecs), node.audit,
+        node.prefetch_links, node.audit,
         ScheduledNames(node.finder, node.naming, node.decisions), node.decisions, kept,
     )  # fmt: skip
 

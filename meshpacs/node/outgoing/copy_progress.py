@@ -21,7 +21,7 @@ SAMPLE_S = 10.0
 
 MEASURED_S = 120.0
 MEASURED_BYTES = 16 * MIB
-"""The speed is that of the last samples that reach both. A slow transfer has few chunks a minute."""
+"""The speed is that of the last samples that reach both, as slow transfers have few chunks."""
 
 MAX_SAMPLES = 1_000
 

@@ -21,8 +21,8 @@ from meshpacs.common.logger import log
 from meshpacs.common.phrases import counted, joined, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.workers import Worker, logged
+from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
-from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.search.finder import locate_study
 
@@ -44,12 +44,17 @@ SHOWN = 10
 
 class ImageRepair:
     def __init__(
-        self, context: NodeContext, fetcher: FetchManager, backups: Callable[[], list[ImageSource]]
+        self,
+        context: NodeContext,
+        fetcher: FetchManager,
+        links: Bulk,
+        backups: Callable[[], list[ImageSource]],
     ) -> None:
-        """`backups` is called in a worker thread."""
+        """`links` dials paced links. `backups` is called in a worker thread."""
         self._backups = backups
         self._context = context
         self._fetcher = fetcher
+        self._links = links
         self._archive = context.archive
         self._executor = context.executor
         self._tried: object = None
@@ -152,10 +157,8 @@ class ImageRepair:
     async def _fetch(self, study_uids: Collection[str]) -> None:
         for study_uid in study_uids if self._context.other_archives() else ():
             with logged("image_not_replaced"):  # `status` names the study, and what to do
-                async with self._fetcher.fetch(Selection(study_uid)) as fetch:
-                    async for _ in fetch:
-                        pass
-                    await fetch.end()
+                holders = (await self._fetcher.locate(study_uid)).holders
+                await self._fetcher.copy(study_uid, holders, self._links, compares_speeds=True)
                 log.info("image_replaced")
 
     def problems(self) -> Iterator[Problem]:

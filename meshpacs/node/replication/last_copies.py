@@ -11,9 +11,8 @@ import trio
 from meshpacs.common.errors import MeshError
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
+from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
-from meshpacs.mesh.fetching.fetch_services import Located
-from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.replication.intervals import Intervals
 
 LONGEST_PAUSE_HOURS = 5
@@ -25,6 +24,8 @@ It is less than a working day and does not divide 24, so that each clinic is ask
 
 class LastCopies(Component):
     _fetcher: FetchManager
+    _links: Bulk
+    """Dials paced links, because no user waits."""
     _times: Intervals
     _lost: Callable[[], Awaitable[Collection[str]]]
     """Returns the lost studies that other members may be asked for."""
@@ -46,10 +47,7 @@ class LastCopies(Component):
         try:
             if not (holders := (await self._fetcher.locate(uid)).holders):
                 return  # no fetch has begun, which would keep a user from giving the study up
-            async with self._fetcher.fetch(Selection(uid), located=Located(holders)) as fetch:
-                async for _ in fetch:
-                    pass
-                await fetch.end()
+            await self._fetcher.copy(uid, holders, self._links, compares_speeds=True)
         except MeshError as fault:  # `health` names the study
             log.debug("last_copy_not_fetched", study=uid, cause=fault.what)
         else:

@@ -18,6 +18,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker, logged
+from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
@@ -56,7 +57,12 @@ from meshpacs.node.replication.storage_proofs import StorageProofs
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.takeover import Takeover
 from meshpacs.node.replication.usage_reports import PendingUses, UsageReports
-from meshpacs.node.replication.views import CopiesView, DiskExportView, DiskImportView, DiskProgress
+from meshpacs.node.replication.views import (
+    CopiesView,
+    DiskExportView,
+    DiskImportView,
+    DiskProgress,
+)
 from meshpacs.node.study_state.views import Leases
 
 PROGRESS_S = 0.25
@@ -104,6 +110,7 @@ class Replicator:
         manifests: ManifestStore,
         rules: StudyRules,
         access: ReadAccess,
+        repair_links: Bulk,
         times: Intervals | None = None,
     ) -> None:
         self._context = context
@@ -113,6 +120,7 @@ class Replicator:
         self._sources = sources
         self._manifests = manifests
         self._rules = rules
+        self._repair_links = repair_links
         self._ownership = rules.ownership
         self._times = times or Intervals()
         self.lost: Mapping[str, bool] = {}
@@ -244,7 +252,9 @@ class Replicator:
             inside = await self._context.executor.read(self._rules.restricted)
             return await self._context.executor.read(lambda: [u for u in uids if u not in inside])
 
-        last_copies = LastCopies(self._fetcher, times, to_fetch, self._note_used)
+        last_copies = LastCopies(
+            self._fetcher, self._repair_links, times, to_fetch, self._note_used
+        )
         report_uses = partial(parts.demand.keep_up, parts.contacts, times)
         return (
             *parts.contacts.workers,

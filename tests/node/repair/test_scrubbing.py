@@ -1,5 +1,7 @@
 """All stored images are read again within the stated time, and damaged ones are replaced."""
 
+from unittest.mock import Mock
+
 import pytest
 import trio
 
@@ -65,6 +67,25 @@ async def test_a_damaged_image_is_fetched_from_another_clinic_and_reported(tmp_p
         assert not nord.context.archive.losses()
         health = await nord.service.health.report()
         assert any("1 image damaged" in trouble.what for trouble in health.troubles)
+
+
+@pytest.mark.parametrize("damaged", ["owner", "cache"])
+async def test_a_repair_is_paced_at_both_ends_even_without_replication(tmp_path, damaged):
+    async with local_mesh(tmp_path) as mesh:
+        nodes = {"owner": await mesh.founder()}
+        nodes["cache"] = await mesh.member("Sued", nodes["owner"])
+        await nodes["owner"].take_in(tmp_path / "in", {"a": study(1)})
+        await nodes["cache"].fetch("1.2.826.0.1.1")
+        archive = nodes[damaged].context.archive
+        await checked(nodes[damaged])
+        (entry,) = archive.study_entries("1.2.826.0.1.1")
+        archive.s3.give_up((entry.root, entry.transfer_syntax))
+        pacers = [node.context.connections.pacer for node in nodes.values()]
+        for pacer in pacers:
+            pacer.prefetching = Mock(wraps=pacer.prefetching)
+        await nodes[damaged].service.image_repair.repair()
+        assert archive.study_entries("1.2.826.0.1.1") == (entry,)
+        assert all(pacer.prefetching.called for pacer in pacers)
 
 
 @pytest.mark.parametrize("finder", ["read", "resending", "start", "unreadable"])

@@ -123,6 +123,7 @@ class CopyingNode(FetchNode):
                 self.rules.ownership,
                 None,
             ),
+            repair_links=self.bulk,
             times=self.times,
         )
         self.sources.may_copy = self.copying.offer_check.may_copy

@@ -7,6 +7,8 @@ import trio
 
 from meshpacs.archive.contents import Contents
 from meshpacs.common.errors import Damaged, Unavailable
+from meshpacs.mesh.fetching.fetch_plan import COPY_WINDOW_BYTES
+from meshpacs.mesh.protocol.codec import encode
 from meshpacs.mesh.protocol.messages import Proofs
 from meshpacs.mesh.replication import (
     coordinator_leases,
@@ -23,6 +25,7 @@ from meshpacs.node.replication.copy_server import CopyServer
 from meshpacs.query.query import Ball, Status
 from tests.dataset.small_files import stored_file
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.mesh.fetching.memory_link import End
 from tests.node.replication.copy_counts import COPYING, FAST, instances, kept
 from tests.node.replication.copying_nodes import eventually
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, wait_for_state
@@ -191,6 +194,27 @@ async def test_what_a_study_gains_is_copied_to_the_same_clinic(copying_nodes, au
     anna.take(instance(2), instance(3))
     await eventually(lambda: len(holder.entries()) == 3)
     assert not any(node.entries() for node in others)
+
+
+async def test_the_estimate_for_one_large_study_is_the_time_that_remains(
+    copying_nodes, autojump_clock, monkeypatch
+):
+    send = End.send
+
+    async def send_slowly(end, *messages):
+        await trio.sleep(sum(len(encode(message)) for message in messages) / 10_000)
+        await send(end, *messages)
+
+    monkeypatch.setattr(End, "send", send_slowly)
+    anna, bert = await copying_nodes(2)
+    anna.take(*(instance(number, size=200_000) for number in range(40)))
+    await trio.sleep(400)
+    ready_s = (await anna.copying.overview()).ready_s
+    asked_s = trio.current_time()
+    await eventually(bert.entries)
+    requested_ahead_s = COPY_WINDOW_BYTES / 10_000
+    assert ready_s == pytest.approx(trio.current_time() - asked_s, abs=requested_ahead_s + 30)
+    await eventually(lambda: not anna.sources.copy_progress.unfinished)
 
 
 async def test_copies_of_a_revoked_clinic_are_made_again_at_once(copying_nodes, autojump_clock):

@@ -1,4 +1,8 @@
-"""`PrefetchLinks`: both ends of the links that carry prefetches (PROTOCOL 9.7)."""
+"""`PrefetchLinks`: both ends of the links that carry prefetches and repairs (PROTOCOL 9.7).
+
+Nobody waits for either, so both ends pace them. Links for copies would not do for repairs: they
+carry a cached study to nobody but its owner, and a member without replication refuses them.
+"""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
