@@ -89,6 +89,7 @@ def overview_lines(view: Json) -> Lines:
     if not view["on"]:
         yield "This node neither gives nor takes copies."
         yield "If its role is member, `meshpacs status` says how to change that."
+        yield from _delay_lines(view)
         return
     least, most = view["least"], view["most"]
     more = f", and up to {most} if many use it" if most > least else ""
@@ -105,6 +106,7 @@ def overview_lines(view: Json) -> Lines:
         yield Line(f"  {view['owed']} lack copies: {size(view['owed_bytes'])}{ready}.", "yellow")
         if (view["ready_s"] or 0) > SLOW_S:
             yield "  `meshpacs copies export` brings them on a portable disk."
+    yield from _delay_lines(view)
     held = count_studies(view["held"])
     yield (
         f"It keeps {held} of other clinics: {size(view['held_bytes'])} of"
@@ -129,6 +131,13 @@ def overview_lines(view: Json) -> Lines:
             size(max(free, 0)) if member["offered_bytes"] else "–",
         )
     yield listing
+
+
+def _delay_lines(view: Json) -> Lines:
+    limit = view.get("delay_limit", {})  # a running node of 0.8.0 has none
+    for direction in ("upload", "download"):
+        if bytes_s := limit.get(f"{direction}_bytes_s"):
+            yield labels("copies")[f"delay_{direction}"].format(speed=f"{bytes_s / 125_000:.1f}")
 
 
 def _cache_lines(cache: Json) -> Lines:

@@ -373,9 +373,10 @@ class Config(Frozen):
         "class. It runs code, so the web page and the admin API cannot set it.", only_if_set=True,
     )] = ""
     copies_limits: Annotated[tuple[str, ...], Setting(
-        "copies.limits", '["mon-fri 08:00-18:00 2 Mbit/s", "sat,sun unlimited", "20 Mbit/s"]',
-        "Bandwidth limits for replication in each direction, by local time, of at least 0.1 "
-        "Mbit/s. The first that matches applies.", kind="bandwidth",
+        "copies.limits", '["mon-fri 08:00-18:00 10 Mbit/s", "sat,sun unlimited", "20 Mbit/s"]',
+        "Upper bounds for the speed of copies in each direction, by local time, of at least 0.1 "
+        "Mbit/s. The first that matches applies. Copies yield to other traffic even without one.",
+        kind="bandwidth",
     )] = ()
     priors_matching: Annotated[bool, Setting(
         "priors.matching", "true",

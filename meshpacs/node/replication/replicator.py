@@ -59,6 +59,7 @@ from meshpacs.node.replication.takeover import Takeover
 from meshpacs.node.replication.usage_reports import PendingUses, UsageReports
 from meshpacs.node.replication.views import (
     CopiesView,
+    DelayLimitView,
     DiskExportView,
     DiskImportView,
     DiskProgress,
@@ -336,6 +337,7 @@ class Replicator:
                 always_on=await parts.moves.view(space),
                 cache=await parts.cache.view(),
                 incomplete=await _incomplete(parts),
+                delay_limit=self._delay_limit(),
             )
             return replace(view, arriving=arriving, lost=len(lost), lost_studies=lost[:LOST_LISTED])
         config = self._context.config.config
@@ -353,6 +355,16 @@ class Replicator:
             offered_bytes=0,
             away_until_us=0,
             members=(),
+            delay_limit=self._delay_limit(),
+        )
+
+    def _delay_limit(self) -> DelayLimitView:
+        delays = self._context.connections.pacer.delays
+        upload = delays.upload.limit_bytes_s
+        download = delays.download.limit_bytes_s
+        return DelayLimitView(
+            upload_bytes_s=None if upload is None else round(upload),
+            download_bytes_s=None if download is None else round(download),
         )
 
     async def problems(self) -> list[Problem]:

@@ -72,6 +72,16 @@ class AlwaysOnView(Frozen):
     """Owners that have not reported, and whose studies are left out."""
 
 
+class DelayLimitView(Frozen):
+    """The bytes per second that copies and prefetches reach, with packet headers.
+
+    Each is None unless the delay of the internet connection is what limits that direction now.
+    """
+
+    upload_bytes_s: int | None = None
+    download_bytes_s: int | None = None
+
+
 class CopiesView(Frozen):
     """Copies of studies at several clinics, as this node knows them."""
 
@@ -121,6 +131,7 @@ class CopiesView(Frozen):
     """None unless some members close, and others are always on and have answered."""
     nowhere_else: int = 0
     """Studies that are here and have no counted copy elsewhere, including restricted ones."""
+    delay_limit: DelayLimitView = DelayLimitView()
 
 
 class PopularStudyView(Frozen, kw_only=True):

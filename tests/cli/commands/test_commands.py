@@ -433,6 +433,17 @@ def test_copies_that_take_weeks_can_travel_on_a_disk(capsys: pytest.CaptureFixtu
     assert "`meshpacs copies export` brings them on a portable disk." in capsys.readouterr().out
 
 
+def test_copies_names_the_direction_that_the_delay_limits_and_its_speed() -> None:
+    view = to_json(COPIES)
+    usual = [line for line in copies.overview_lines(view) if isinstance(line, str)]
+    view["delay_limit"]["download_bytes_s"] = 237_000
+    lines = [line for line in copies.overview_lines(view) if isinstance(line, str)]
+    (added,) = {*lines} - {*usual}
+    assert "delay limits the download of copies and prefetches to 1.9 Mbit/s" in added
+    del view["delay_limit"]  # as a node of 0.8.0 answers
+    assert [line for line in copies.overview_lines(view) if isinstance(line, str)] == usual
+
+
 def test_copies_of_one_study_are_shown_with_what_is_planned(node: Served) -> None:
     shown = node.run("copies", STUDY).stdout
     assert node.mesh.asked == [("of", STUDY, None)]

@@ -9,6 +9,7 @@ from math import inf
 from types import SimpleNamespace
 
 import trio
+from meshpacs.mesh.transport.pacing.pacer import CopyPacer
 
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Unavailable
@@ -85,6 +86,7 @@ class CopyingNode(FetchNode):
     async def run(self, task_status):
         """Run until `kill`."""
         self.boot += 1
+        self.pacer = CopyPacer()
         self.context = SimpleNamespace(
             node=self.node,
             home=SimpleNamespace(folder=self.folder, copies=self.folder / "copies.sqlite"),

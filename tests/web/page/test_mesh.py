@@ -31,6 +31,22 @@ def test_each_answer_has_its_text_and_an_event_may_lack_values():
     assert texts_in("en").event("member_back", {}, "eva") == "? is reachable again. (eva)"
 
 
+async def test_the_page_shows_a_limiting_delay_and_health_does_not(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        browser = Browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
+        await browser.sign_in()
+        assert "Mbit/s" not in (await browser.get("/mesh")).body.decode()
+        health = await nord.service.health.report()
+        upload = nord.context.connections.pacer.delays.upload
+        speed = property(lambda direction: 237_000.4 if direction is upload else None)
+        monkeypatch.setattr(type(upload), "limit_bytes_s", speed)
+        shown = (await browser.get("/mesh")).body.decode()
+        assert "upload of copies and prefetches to 1.9 Mbit/s" in shown
+        assert "download of copies" not in shown
+        assert (await nord.service.health.report()).troubles == health.troubles
+
+
 @pytest.mark.expensive
 @pytest.mark.parametrize("role", UserRole)
 async def test_each_role_sends_a_test_query_and_only_administrators_can_remove(tmp_path, role):
