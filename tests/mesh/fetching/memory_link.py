@@ -28,6 +28,7 @@ class End:
     ) -> None:
         self._out = out
         self._in = into
+        self._peeked: Message | None = None
         self.sent: list[Message] = []
         self.writes: list[int] = []
         """Number of messages in each call of `send`."""
@@ -41,7 +42,14 @@ class End:
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise Unavailable("The link has ended.") from None
 
+    async def peek(self) -> Message:
+        self._peeked = await self.receive()
+        return self._peeked
+
     async def receive(self) -> Message:
+        if (message := self._peeked) is not None:
+            self._peeked = None
+            return message
         try:
             return decode(await self._in.receive())
         except (trio.EndOfChannel, trio.ClosedResourceError):
