@@ -79,13 +79,16 @@ async def test_a_repair_is_paced_at_both_ends_even_without_replication(tmp_path,
         archive = nodes[damaged].context.archive
         await checked(nodes[damaged])
         (entry,) = archive.study_entries("1.2.826.0.1.1")
-        archive.s3.give_up((entry.root, entry.transfer_syntax))
+        (image,) = nodes[damaged].home.archive.glob("*/??/*.dcm")
+        image.write_bytes(image.read_bytes()[:-1])
+        with pytest.raises(Damaged):
+            Contents(archive).read_leaf(entry.root, 0)
         pacers = [node.context.connections.pacer for node in nodes.values()]
         for pacer in pacers:
             pacer.prefetching = Mock(wraps=pacer.prefetching)
         await nodes[damaged].service.image_repair.repair()
         assert archive.study_entries("1.2.826.0.1.1") == (entry,)
-        assert all(pacer.prefetching.called for pacer in pacers)
+        assert [pacer.prefetching.call_count for pacer in pacers] == [1, 1]
 
 
 @pytest.mark.parametrize("finder", ["read", "resending", "start", "unreadable"])

@@ -9,7 +9,6 @@ from math import inf
 from types import SimpleNamespace
 
 import trio
-from meshpacs.mesh.transport.pacing.pacer import CopyPacer
 
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Unavailable
@@ -17,6 +16,7 @@ from meshpacs.common.members import Member, Role
 from meshpacs.common.workers import Workers
 from meshpacs.mesh.engine_driver import Clock
 from meshpacs.mesh.replication.presence import ALWAYS, pack_hours
+from meshpacs.mesh.transport.pacing.pacer import CopyPacer
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.seen_states import SeenStates
 from meshpacs.node.core.study_events import StudyEvents

@@ -207,6 +207,7 @@ async def test_the_estimate_for_one_large_study_is_the_time_that_remains(
 
     monkeypatch.setattr(End, "send", send_slowly)
     anna, bert = await copying_nodes(2)
+    anna.serving._source_for = anna.sources.open  # a source for each link, as in a whole node
     anna.take(*(instance(number, size=200_000) for number in range(40)))
     await trio.sleep(400)
     ready_s = (await anna.copying.overview()).ready_s
