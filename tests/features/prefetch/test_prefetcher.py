@@ -19,7 +19,7 @@ from meshpacs.dicom.scp.worklist_entries import Entry, cancel_entry, save_entry
 from meshpacs.features.prefetch import prefetcher
 from meshpacs.features.prefetch.set_up import run_prefetch
 from meshpacs.features.prefetch.worklist import day_json, prefetched_priors
-from meshpacs.mesh.transport import pacer
+from meshpacs.mesh.transport.pacing import pacer
 from meshpacs.node.audit.xml_messages import xml_message
 from meshpacs.query.query import Query
 from tests.dicom.running_server import run_dcmtk, running_server
