@@ -1,7 +1,8 @@
 """A fetch from two holders, compared with one from the faster holder alone. It is a part of `wan`.
 
 The same images are stored as two studies: both holders have one, and only the faster has the other.
-So no node stops between the measurements.
+So no holder stops between the measurements. The fetching node restarts before each, because it
+would remember the speeds that it has measured.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -148,8 +149,16 @@ def _measure(row: Row, lines: Internet, fetcher: NodeProcess, rounds: int) -> li
     fetches = {work.at_both: list[Fetched](), work.at_faster: list[Fetched]()}
     for number in range(rounds):
         for study in in_turn([*fetches], number):
+            _restart(fetcher)
             fetches[study].append(_fetch(fetcher, study, work.count))
     return list(figures_of(row, both=fetches[work.at_both], alone=fetches[work.at_faster]))
+
+
+def _restart(fetcher: NodeProcess) -> None:
+    fetcher.end()
+    fetcher.up()
+    with entered(FETCHER):
+        wait_complete([fetcher], len(NAMES))
 
 
 def _fetch(fetcher: NodeProcess, study: Study, count: int) -> Fetched:
