@@ -65,6 +65,9 @@ COLD, REMOTE = "C-GET from the disk", "C-GET from another clinic"
 GOALS = {GET: at_least(1.1), STORE: at_least(0.85)}
 """`COLD` and `REMOTE` have none: the node verifies each image there, and Orthanc does not."""
 
+SLOW_HOLDER_GOAL = under(1.15)
+"""For the time of `REMOTE`, divided by that with the owner as the only holder."""
+
 
 @dataclass(frozen=True, slots=True)
 class Server:
@@ -219,31 +222,44 @@ class Transfers:
         return comparison.figures()
 
     def get_from_another_clinic(self, folder: Path) -> list[Figure]:
-        """Retrieve South's study at 1 Gbit/s: through North, and straight from an Orthanc there."""
+        """Retrieve South's study at 1 Gbit/s: through North, and straight from an Orthanc there.
+
+        Then North retrieves it while the holder of its copy, which has 20 Mbit/s, is off.
+        """
         practice, mesh = self._practice, self._practice.mesh
         sample = practice.add(self._series, self._usual.count, owner=SOUTH)
         practice.settle()
+        node, rounds = self._servers[0], range(self._context.rounds + 1)
         comparison = self._comparison(REMOTE, sample.count)
-        hosts = {NODE: "127.0.0.1", ORTHANC: address_of(NAMES.index(SOUTH))}
+        one_holder = self._comparison(f"{REMOTE}, slow holder off", sample.count)
         with ExitStack() as stack, mesh.lines.gigabit_cable(NORTH, SOUTH):
             with entered(SOUTH):
                 orthanc = stack.enter_context(self._second_orthanc(folder, sample, {}))
-            for number in range(self._context.rounds + 1):
-                for server in in_turn([self._servers[0], orthanc], number):
-                    settle_system(sample.count)
-                    with comparison.measure(server.name, server.pid):
-                        get(
-                            server.port,
-                            server.title,
-                            sample.study.uid,
-                            self._received,
-                            host=hosts[server.name],
-                        )
-                    self._remove_received(server, sample)
-                    if server.name == NODE:
-                        practice.nodes[NODE].run("delete", sample.study.uid, "--yes")
-                        mesh.wait_idle()
-        return comparison.figures()
+            for number in rounds:
+                for server in in_turn([node, orthanc], number):
+                    self._get_remote(server, sample, comparison)
+            slow_holders = [name for name in mesh.holders(SOUTH, sample.study) if name != NORTH]
+            for name in slow_holders:
+                mesh.switch_off(name)
+                stack.callback(mesh.restore, name)
+            for _ in rounds:
+                self._get_remote(node, sample, one_holder)
+        mesh.wait_linked()
+        title = f"{self._series.name}, {REMOTE}: slow holder on : off"
+        on_ms, off_ms = comparison.elapsed_ms(NODE), one_holder.elapsed_ms(NODE)
+        slowdown = ratio(title, on_ms, off_ms, SLOW_HOLDER_GOAL)
+        return [*comparison.figures(), *one_holder.figures(), slowdown]
+
+    def _get_remote(self, server: Server, sample: Sample, comparison: Comparison) -> None:
+        """Measure one C-GET of South's study. The node then deletes what it has fetched."""
+        host = "127.0.0.1" if server.name == NODE else address_of(NAMES.index(SOUTH))
+        settle_system(sample.count)
+        with comparison.measure(server.name, server.pid):
+            get(server.port, server.title, sample.study.uid, self._received, host=host)
+        self._remove_received(server, sample)
+        if server.name == NODE:
+            self._practice.nodes[NODE].run("delete", sample.study.uid, "--yes")
+            self._practice.mesh.wait_idle()
 
     @contextmanager
     def _second_orthanc(

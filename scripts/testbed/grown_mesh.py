@@ -132,7 +132,8 @@ class GrownMesh:
         """Wait until no node has worked for so long."""
 
         def are_idle() -> bool:
-            before = {each.pid: processor_s(each.pid) for each in self.clinics.values()}
+            pids = [clinic.pid for clinic in self.clinics.values() if clinic.process]
+            before = {pid: processor_s(pid) for pid in pids}
             sleep(quiet_s)
             return all(processor_s(pid) - s < IDLE_SHARE * quiet_s for pid, s in before.items())
 

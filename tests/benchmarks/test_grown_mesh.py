@@ -115,6 +115,7 @@ def test_each_transfer_is_compared_with_a_lone_node_and_orthanc(practice: Practi
         assert figures[f"CT, {row}: time of node : lone node"].processor
     assert all(figures[f"{dicom.FIRST_IMAGE}, {each}: delay"].goal for each in FAILURES)
     assert figures[f"rate of {dicom.REPLICATED} : without"].goal == at_least(0.95)
+    assert figures[f"CT, {dicom.REMOTE}: slow holder on : off"].goal == dicom.SLOW_HOLDER_GOAL
 
 
 def test_clinics_fail_and_return_as_a_person_types(mesh: GrownMesh) -> None:
