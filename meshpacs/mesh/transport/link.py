@@ -43,9 +43,11 @@ BATCH_MESSAGES = 128
 BATCH_BYTES = 64 * limits.KIB
 """Size at which a write of several messages ends, so that a `Ping` never waits for long."""
 
-RECENT_S = 600.0
-"""Seconds for which a measured bandwidth counts as recent. A holder that is spared because of it is
-measured again afterwards."""
+RECENT_S = 120.0
+"""Seconds for which a measured bandwidth counts as recent: enough to open the series of one study.
+
+A holder that is spared because it was slow for a moment is measured again only afterwards.
+"""
 
 OVERLAP_S = limits.HANDSHAKE_TIMEOUT_S + 2
 """Two links that became ready within this time were dialled at the same time: a handshake takes at
