@@ -65,6 +65,14 @@ def write_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def ip_version(host: str) -> int | None:
+    """4 or 6 for an IP address; None for a host name."""
+    try:
+        return ipaddress.ip_address(host).version
+    except ValueError:
+        return None
+
+
 def is_loopback(host: str) -> bool:
     """Whether `host` is a loopback address. Among host names, only localhost counts."""
     if host.lower() == "localhost":

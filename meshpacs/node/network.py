@@ -140,7 +140,7 @@ class Network:
         engine.answer_cache.follow(self.context.revision.now)
         self.membership = Membership(self.context, gossip)
         self.acceptor = CallAcceptor(
-            authenticator, roster.members, connections.relay, connections.serve, self.punches
+            authenticator, roster.members, self.dialer, connections.serve, self.punches
         )
 
     def _report_fault(self, node: NodeId, what: str) -> None:

@@ -36,10 +36,18 @@ class Router(Enum):
 
     DROPS = auto()
     REJECTS = auto()
+    ANSWERS_BY_ICMP = auto()
+    """It says that the packet is prohibited, as a FRITZ!Box does by its manual."""
     RANDOM_PORTS = auto()
     """It drops, and gives each connection another port, so no hole can be punched."""
     FORWARDS = auto()
     """It drops, but forwards the mesh port."""
+
+
+REFUSALS = {
+    Router.REJECTS: "reject with tcp reset",
+    Router.ANSWERS_BY_ICMP: "reject with icmp type admin-prohibited",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +77,7 @@ def router_of(clinic: str) -> str:
 def set_router(clinic: str, kind: Router) -> None:
     """Replace the rules of a clinic's router. They apply to new connections."""
     ports = "fully-random" if kind is Router.RANDOM_PORTS else ""
-    refusal = "reject with tcp reset" if kind is Router.REJECTS else "drop"
+    refusal = REFUSALS.get(kind, "drop")
     forwarding = f"dnat to {LOCAL_ADDRESS}" if kind is Router.FORWARDS else "accept"
     rules = f"""
     flush ruleset

@@ -61,6 +61,10 @@ def test_images_pass_the_relay_only_if_a_router_has_random_ports(mesh: RoutedMes
         set_router(clinic, Router.REJECTS)
     assert relayed_share(mesh, Study(2), tmp_path) < 0.2
 
+    for clinic in mesh.clinics:
+        set_router(clinic, Router.ANSWERS_BY_ICMP)
+    assert min(relayed_share(mesh, Study(number), tmp_path) for number in (4, 5)) < 0.2
+
     set_router("West", Router.RANDOM_PORTS)
     assert relayed_share(mesh, Study(3), tmp_path) > 1
     check_reports(mesh, "relayed")

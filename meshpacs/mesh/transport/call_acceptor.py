@@ -2,19 +2,19 @@
 
 import math
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager
 from functools import partial
 
 import trio
 
-from meshpacs.common.errors import MeshError
+from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Component
 from meshpacs.mesh.membership.authentication import Authenticator
-from meshpacs.mesh.protocol.messages import AcceptCall, Called
+from meshpacs.mesh.protocol.messages import AcceptCall, Called, LinkPurpose
 from meshpacs.mesh.transport.call_handshake import CallHandshake
+from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.handshake import answer
 from meshpacs.mesh.transport.hole_punching import Punches, public_address
 from meshpacs.mesh.transport.link import Connection, Link
@@ -32,12 +32,12 @@ MAX_CALLS = 32
 class CallAcceptor(Component):
     """Accepts the calls that a relay passes on to this node.
 
-    `_connect` opens a link of purpose RELAY. `_serve` serves the caller's link.
+    `_serve` serves the caller's link.
     """
 
     _authenticator: Authenticator
     _members: Callable[[], Mapping[NodeId, Member]]
-    _connect: Callable[[NodeId], AbstractAsyncContextManager[Link]]
+    _dialer: Dialer
     _serve: Callable[[Link], Awaitable[bool]]
     _punches: Punches
 
@@ -81,7 +81,8 @@ class CallAcceptor(Component):
         if remote is None:
             stream = await self._accept_at(relay, AcceptCall(call.token))
             return await handshake.over(stream, Connection.RELAYED)
-        stream = await self._accept_at(relay, AcceptCall(call.token, punches=True))
+        # A punch needs both members to reach the relay by the same version of IP.
+        stream = await self._accept_at(relay, AcceptCall(call.token, punches=True), remote.version)
         # The caller chooses where it begins its handshake, so both connections are read at once.
         return await handshake.punched_or_relayed(stream, remote, head_start_s=0)
 
@@ -103,7 +104,15 @@ class CallAcceptor(Component):
             log.info("caller_not_dialled", caller=short(caller.node), cause=str(error))
             return None
 
-    async def _accept_at(self, node: NodeId, acceptance: AcceptCall) -> trio.SocketStream:
-        async with self._connect(node) as link:
+    async def _accept_at(
+        self, node: NodeId, acceptance: AcceptCall, version: int = 4
+    ) -> trio.SocketStream:
+        if (member := self._members().get(node)) is None:
+            raise Unavailable("{peer} is no longer a member.").format(peer=short(node))
+        link = await self._dialer(member, LinkPurpose.RELAY, version)
+        try:
             await link.send(acceptance)
             return link.detach()
+        finally:
+            with trio.CancelScope(shield=True):  # closing a socket does not wait
+                await link.aclose()

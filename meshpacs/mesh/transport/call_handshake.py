@@ -66,15 +66,16 @@ class CallHandshake(Component):
         has_worked = link.connection is Connection.PUNCHED
         if has_worked:
             relayed.socket.close()
-        self._punches.note_result(self._peer.node, has_worked=has_worked)
+        self._punches.note_result(self._peer.node, hole.version, has_worked=has_worked)
         return link
 
     async def punched(self, refused: trio.SocketStream, remote: PublicAddress) -> Link | None:
         """Punch a hole beside a connection that the relay will not carry; None if that fails."""
         link = None
+        hole = Hole.beside(refused, remote)
         with refused.socket, suppress(Unavailable):
-            link = await self._through(Hole.beside(refused, remote), HEAD_START_S)
-        self._punches.note_result(self._peer.node, has_worked=link is not None)
+            link = await self._through(hole, HEAD_START_S)
+        self._punches.note_result(self._peer.node, hole.version, has_worked=link is not None)
         return link
 
     async def _through(self, hole: Hole, within_s: float = PUNCH_S) -> Link:

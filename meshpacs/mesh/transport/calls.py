@@ -12,7 +12,7 @@ neighbours passes the call on (PROTOCOL 14.7).
 """
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -22,7 +22,7 @@ from nacl.utils import random as random_bytes
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
-from meshpacs.common.members import Member
+from meshpacs.common.members import Member, Role
 from meshpacs.common.structs import Component, Frozen, Mutable, replace
 from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.protocol.messages import (
@@ -62,6 +62,12 @@ Links for copies do not wait: they are tried again when the holder's record chan
 
 SLOW_DIAL_S = 2.0
 """Seconds of a dial after which other ways are sought, if the member is known to be online."""
+
+RENTED_FIRST_S = 3.0
+"""Seconds of a call through a rented relay after which clinics are asked to relay images.
+
+A call takes several round trips, and a punch's head start. Clinics are asked at once if it fails.
+"""
 
 RELAYS_S = 20.0
 """Seconds to wait for a holder's new relays after asking it to check its reachability.
@@ -235,7 +241,28 @@ class Connector(Component):
             return ()
         members = self._members()
         relays = [members[node] for node in member.relays if node in members]
-        return [partial(self._call, relay, member, use) for relay in relays]
+        return self._rented_first(relays, partial(self._call, member=member, use=use), member, use)
+
+    def _rented_first(
+        self,
+        relays: Sequence[Member],
+        call: Callable[[Member], Awaitable[Link]],
+        member: Member,
+        use: _Use,
+    ) -> Ways:
+        """A call through each relay, such that images pass a third clinic only as a last resort."""
+        own_id = self._authenticator.identity.node
+        preferred = [relay for relay in relays if relay.node == own_id]  # it needs no third node
+        preferred += (
+            relay for relay in relays if relay.node != own_id and relay.role is Role.RELAY
+        )
+        first = [partial(call, relay) for relay in preferred]
+        last = [partial(call, relay) for relay in relays if relay not in preferred]
+        are_preferred_off = all(self._dialer.last_error(relay) for relay in preferred)
+        if not last or are_preferred_off or use.traffic is Traffic.QUERIES:
+            return [*first, *last]
+        attempts = [partial(first_link, ways, member.name) for ways in (first, last)]
+        return [partial(first_link, attempts, member.name, RENTED_FIRST_S)]
 
     def _third_calls(self, member: Member, use: _Use, thirds: Sequence[NodeId]) -> Ways:
         """Calls through members that are not the member's relays. This node can be one of them."""
@@ -256,7 +283,8 @@ class Connector(Component):
             for third in candidates
             if third.node == own_id or (third.relaying and third.takes_any_call)
         ]
-        return [partial(call, third) for third in relays[:MOST_THIRDS]]
+        relays.sort(key=lambda third: third.node != own_id and third.role is not Role.RELAY)
+        return self._rented_first(relays[:MOST_THIRDS], call, member, use)
 
     async def _connect(self, member: Member, use: _Use, further_ways: Ways = ()) -> Link:
         """Connect by the member's record or `further_ways`, and note whether it took a call."""
@@ -318,9 +346,9 @@ class Connector(Component):
         raise call.refusal
 
     def _request(self, member: Member, use: _Use) -> Call:
-        """A new call. After a failed punch, only links for which nobody waits try another."""
+        """A new call. After failed punches, only links for which nobody waits try another."""
         can_wait = use.purpose is LinkPurpose.CONTROL or use.traffic is Traffic.COPIES
-        is_worth_trying = can_wait or not self._punches.has_just_failed(member.node)
+        is_worth_trying = can_wait or not self._punches.is_paused(member.node)
         return Call(
             member.node,
             random_bytes(TOKEN_BYTES),
@@ -343,8 +371,9 @@ class Connector(Component):
         self, relay: Member, member: Member, call: ExpectedCall, request: Call
     ) -> None:
         """Call through another node, and wait until that answers or the member calls back."""
+        version = self._punches.next_version(member.node) if request.punches else 4
         try:
-            link = await self._dialer(relay, LinkPurpose.RELAY)
+            link = await self._dialer(relay, LinkPurpose.RELAY, version)
         except Unavailable as error:
             raise Unavailable(
                 "{relay}, through which {name} is reached, does not answer. {cause}",

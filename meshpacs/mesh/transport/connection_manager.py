@@ -393,7 +393,7 @@ class ConnectionManager:
         return self._dialled(peer, LinkPurpose.COPIES, Traffic.QUERIES)
 
     def relay(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:
-        """Like `bulk`, a link to wait for calls at this relay, or to accept one (PROTOCOL 14)."""
+        """Like `bulk`, a link to wait for calls at this relay (PROTOCOL 14)."""
         return self._dialled(peer, LinkPurpose.RELAY, Traffic.QUERIES)
 
     def viewer(self, peer: NodeId) -> AbstractAsyncContextManager[Link]:

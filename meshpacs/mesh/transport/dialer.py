@@ -1,6 +1,9 @@
 """Dials members: tries their addresses in order, without waiting for the previous one to fail.
 
 This is "Happy Eyeballs" (RFC 8305), for all ways to a member instead of the addresses of one name.
+
+A host name is dialled after the IP address to which it last led, so that no fetch waits for a slow
+or failing name server.
 """
 
 import os
@@ -11,7 +14,8 @@ from typing import Any, TypeVar
 
 import trio
 
-from meshpacs.common.addresses import parse_address
+from meshpacs.common.addresses import ip_version, is_address, parse_address
+from meshpacs.common.connection_limits import peer_address
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S
@@ -27,6 +31,10 @@ from meshpacs.mesh.transport.link import Link
 
 STAGGER_S = 0.25
 """Seconds until the next address is tried too. RFC 8305, section 8."""
+
+SLOW_HANDSHAKE_S = 2.0
+"""Further seconds for a handshake over a connection that is open, before the same name is dialled
+again. A long round trip would otherwise cost two connections for each link."""
 
 Handshake = Callable[[trio.SocketStream, str], Awaitable[Link]]
 """Performs a handshake over a connection to this address."""
@@ -51,26 +59,43 @@ class Dialer(Component):
     def __post_init__(self) -> None:
         self._errors: dict[NodeId, dict[str, MeshError]] = {}
         """The last error at each address of a member, since a dial of it last succeeded."""
+        self._answered: dict[NodeId, dict[str, list[str]]] = {}
+        """For each address of a member that has a host name, the IP addresses at which the member
+        last answered: at most one of each version of IP, the latest first."""
 
-    async def __call__(self, member: Member, purpose: LinkPurpose) -> Link:
+    async def __call__(self, member: Member, purpose: LinkPurpose, version: int = 4) -> Link:
         """Connect to this member, handshake and `Hello` included.
+
+        A link of purpose RELAY prefers this `version` of IP, which a punch then uses, too.
 
         Raises:
             Unavailable: none of its addresses could be reached, or none answered.
             PeerFault: another node answered.
         """
-        return await first_link(self.ways(member, purpose), member.name)
+        return await first_link(self.ways(member, purpose, version), member.name)
 
-    def ways(self, member: Member, purpose: LinkPurpose) -> Ways:
+    def ways(self, member: Member, purpose: LinkPurpose, version: int = 4) -> Ways:
         """For each address of this member, a function that connects to it."""
-        return [partial(self._dial, member, purpose, address) for address in self.addresses(member)]
+        addresses = self.addresses(member)
+        punch_version = version if purpose is LinkPurpose.RELAY else None
+        if punch_version is not None:
+            addresses.sort(key=lambda address: _version_of(address) not in (version, None))
+        return [
+            partial(self._dial, member, purpose, address, punch_version) for address in addresses
+        ]
 
-    async def _dial(self, member: Member, purpose: LinkPurpose, address: str) -> Link:
+    async def _dial(
+        self, member: Member, purpose: LinkPurpose, address: str, punch_version: int | None
+    ) -> Link:
         # Taken first, so that a slow failure does not count after another dial has succeeded.
         errors = self._errors.setdefault(member.node, {})
         handshake = partial(self.handshake, member, purpose)
         try:
-            link = await _connect(address, handshake, shares_port=purpose is LinkPurpose.RELAY)
+            if _version_of(address) is None:
+                answered = self._answered_at(member, address)
+                link = await _NameDial(address, answered, handshake, punch_version).connect()
+            else:
+                link = await _connect(address, handshake, punch_version=punch_version)
         except MeshError as error:
             for former in errors.keys() - self.addresses(member):
                 del errors[former]
@@ -78,6 +103,13 @@ class Dialer(Component):
             raise
         self._errors.pop(member.node, None)
         return link
+
+    def _answered_at(self, member: Member, address: str) -> list[str]:
+        """The list in `_answered` for one address. Those of former addresses are removed."""
+        answered = self._answered.setdefault(member.node, {})
+        for former in answered.keys() - self.addresses(member):
+            del answered[former]
+        return answered.setdefault(address, [])
 
     def last_error(self, member: Member) -> MeshError | None:
         """The error at a member's best address, if the last dials of all its addresses failed."""
@@ -109,6 +141,71 @@ class Dialer(Component):
                 "Perhaps another node has this address now, or {name} does not know this node "
                 "yet, or knows that it was revoked: its log has the reason.",
             ).format(address=address, name=member.name) from error
+
+
+class _NameDial(Component):
+    """One dial of an address that has a host name.
+
+    `_answered` has the IP addresses at which the member last answered, and is kept up to date.
+    """
+
+    _address: str
+    _answered: list[str]
+    _handshake: Handshake
+    _punch_version: int | None
+
+    def __post_init__(self) -> None:
+        self._name, _ = parse_address(self._address)
+        self._is_connected = False
+        self._has_failed = trio.Event()
+        self._errors: dict[str, MeshError] = {}
+
+    async def connect(self) -> Link:
+        """Dial the last IP address and then the name. The first completed handshake wins."""
+        try:
+            return await first_link([partial(self._try, host) for host in self._hosts()], "")
+        except MeshError:
+            # A former IP address can belong to anybody now, so its error says nothing.
+            raise self._errors[self._name] from None
+
+    def _hosts(self) -> list[str]:
+        """The name, and at most one IP address, in the order of their dials."""
+        suitable = [ip for ip in self._answered if self._punch_version in (None, ip_version(ip))]
+        if suitable:
+            return [suitable[0], self._name]
+        return [self._name, *self._answered[:1]]  # the name may lead to the other version of IP
+
+    async def _try(self, host: str) -> Link:
+        if self._is_connected:
+            with trio.move_on_after(SLOW_HANDSHAKE_S):
+                await self._has_failed.wait()
+        try:
+            return await _connect(
+                self._address, self._greet, host=host, punch_version=self._punch_version
+            )
+        except MeshError as error:
+            if host in self._answered:
+                self._answered.remove(host)
+            self._errors[host] = error
+            self._has_failed.set()
+            raise
+
+    async def _greet(self, stream: trio.SocketStream, address: str) -> Link:
+        """Perform the handshake, and remember the IP address if it succeeds."""
+        self._is_connected = True
+        reached = peer_address(stream)
+        link = await self._handshake(stream, address)
+        if is_address(reached):
+            ip, _ = parse_address(reached)
+            others = [other for other in self._answered if ip_version(other) != ip_version(ip)]
+            self._answered[:] = [ip, *others]
+        return link
+
+
+def _version_of(address: str) -> int | None:
+    """The version of IP in an address with a port; None if it has a host name."""
+    host, _ = parse_address(address)
+    return ip_version(host)
 
 
 async def dial_invite(invite: Invite, identity: Identity, version: str, further: Ways = ()) -> Link:
@@ -181,16 +278,20 @@ async def first_link(
     return links[0]
 
 
-async def _connect(address: str, handshake: Handshake, *, shares_port: bool = False) -> Link:
+async def _connect(
+    address: str, handshake: Handshake, *, host: str = "", punch_version: int | None = None
+) -> Link:
     """Connect to one address and perform the handshake, within the deadline.
 
-    `shares_port` lets hole punching dial from the connection's local port later.
+    `host` is dialled instead of the address's own. With `punch_version`, that version of IP is
+    preferred, and hole punching can dial from the connection's local port later.
     """
-    host, port = parse_address(address)
+    own_host, port = parse_address(address)
+    host = host or own_host
     with trio.move_on_after(HANDSHAKE_TIMEOUT_S):
         try:
-            if shares_port:
-                stream = await open_with_shared_port(host, port)
+            if punch_version is not None:
+                stream = await open_with_shared_port(host, port, version=punch_version)
             else:
                 stream = await trio.open_tcp_stream(host, port, happy_eyeballs_delay=STAGGER_S)
         except OSError as error:
@@ -214,8 +315,10 @@ async def _connect(address: str, handshake: Handshake, *, shares_port: bool = Fa
     ).format(address=address, seconds=HANDSHAKE_TIMEOUT_S)
 
 
-async def open_with_shared_port(host: str, port: int) -> trio.SocketStream:
+async def open_with_shared_port(host: str, port: int, *, version: int) -> trio.SocketStream:
     """Like `trio.open_tcp_stream`, which cannot set an option before its socket has a port.
+
+    The addresses of this `version` of IP are tried first.
 
     Raises:
         OSError: the host's name cannot be resolved, or none of its addresses can be reached.
@@ -230,8 +333,8 @@ async def open_with_shared_port(host: str, port: int) -> trio.SocketStream:
             raise Unavailable(_cause(error)) from error
 
     targets = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    # IPv4 first: two members can only punch a hole if both reach the relay by the same protocol.
-    targets.sort(key=lambda target: target[0] != socket.AF_INET)
+    preferred = socket.AF_INET6 if version == 6 else socket.AF_INET
+    targets.sort(key=lambda target: target[0] != preferred)
     ways = [partial(attempt, family, remote) for family, *_, remote in targets]
     try:
         return await first_link(ways, host)

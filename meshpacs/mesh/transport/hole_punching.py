@@ -4,11 +4,15 @@ A router lets packets in only from where its host has sent some. Most routers al
 the same public port for every destination. So a relay, which sees the public addresses of both
 members, tells each the other's, and both dial from the port of their connection with the relay.
 Their SYNs open both routers, and TCP makes one connection of the two dials (RFC 5128, section 3.4).
+
+A provider that shares an IPv4 address among many customers usually chooses ports at random, which
+defeats this. Such customers often have IPv6, whose firewalls open in the same way. So after a
+failed punch, the next call reaches the relay by the other version of IP.
 """
 
 import ipaddress
-import math
 import socket
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -17,7 +21,7 @@ import trio
 from meshpacs.common.addresses import is_address, parse_address
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component, Frozen, Mutable, field
 from meshpacs.mesh.transport.dialer import connect_from
 
 HEAD_START_S = 0.45
@@ -26,15 +30,22 @@ HEAD_START_S = 0.45
 PUNCH_S = 2.0
 """Seconds for which a member dials at most. The target of a call begins before the caller."""
 
-AGAIN_S = 0.02
+AGAIN_S = 0.001
 """Shortest time in seconds between two dials.
 
-If both routers reject an unexpected SYN, the SYNs must cross on their way. So this is less than
-most round trips, and one SYN is nearly always under way.
+A router that rejects a SYN ends the dial, but the dialer's own router stays open. If the other
+member's SYN then finds no socket, the host resets it, and this pair of ports is spoilt. So a
+rejected dial is repeated at once, and the round trip limits the rate.
 """
 
+MAX_DIALS = 200
+"""Maximum dials of one member in one punch: a second at a round trip of 5 ms."""
+
 PAUSE_S = 600.0
-"""Seconds after a failed punch in which no user waits for another one to that member."""
+"""Seconds after repeated failures in which no user waits for another punch to that member."""
+
+FAILURES_BEFORE_PAUSE = 2
+"""Failures in a row with one version of IP that begin the pause. A single one can be bad luck."""
 
 FIRST_PORT = 1024
 
@@ -49,6 +60,11 @@ class PublicAddress(Frozen):
 
     host: str
     port: int
+
+    @property
+    def version(self) -> int:
+        """The version of IP."""
+        return ipaddress.ip_address(self.host).version
 
 
 def public_address(seen: str | None) -> PublicAddress | None:
@@ -90,6 +106,11 @@ class Hole(Frozen):
         """The hole that shares its local port with this connection to a relay."""
         return cls(relayed.socket.family, relayed.socket.getsockname()[:2], remote)
 
+    @property
+    def version(self) -> int:
+        """The version of IP by which this member has reached the relay."""
+        return 6 if self.family == socket.AF_INET6 else 4
+
     async def punch(self, within_s: float) -> trio.SocketStream:
         """Dial until the other member's dial meets this one.
 
@@ -98,30 +119,57 @@ class Hole(Frozen):
         """
         remote = self.remote
         # One member may have reached the relay by IPv4, and the other by IPv6.
-        is_same_family = (":" in remote.host) == (self.family == socket.AF_INET6)
+        dials = MAX_DIALS if remote.version == self.version else 0
         with trio.move_on_after(within_s):
-            while is_same_family:
-                began_s = trio.current_time()
+            for _ in range(dials):
+                again_s = trio.current_time() + AGAIN_S
                 with suppress(OSError):
                     return await connect_from(self.family, self.local, (remote.host, remote.port))
-                await trio.sleep_until(began_s + AGAIN_S)
+                if trio.current_time() < again_s:
+                    await trio.sleep_until(again_s)
         raise Unavailable("The routers do not allow a direct connection.")
 
 
+class _History(Mutable):
+    """The punches to one member."""
+
+    next_version: int = 4
+    """The version of IP that has worked last, or the other one than that which has failed."""
+    failures: Counter[int] = field(default_factory=Counter)
+    """The failures since the last success, by version of IP."""
+    failed_s: float = 0.0
+    """When the last of them was, in trio's clock."""
+
+
 class Punches(Component):
-    """Whether this node punches holes, and to which members that has failed lately."""
+    """Whether this node punches holes, and how that has worked with each member."""
 
     is_enabled: Callable[[], bool]
 
     def __post_init__(self) -> None:
-        self._failed_s: dict[NodeId, float] = {}
-        """When the last punch to each member has failed, in trio's clock."""
+        self._histories: defaultdict[NodeId, _History] = defaultdict(_History)
 
-    def note_result(self, member: NodeId, *, has_worked: bool) -> None:
+    def note_result(self, member: NodeId, version: int, *, has_worked: bool) -> None:
+        """Note the result of a punch with this version of IP."""
+        history = self._histories[member]
         if has_worked:
-            self._failed_s.pop(member, None)
+            history.next_version = version
+            history.failures.clear()
         else:
-            self._failed_s[member] = trio.current_time()
+            history.next_version = 6 if version == 4 else 4
+            history.failures[version] += 1
+            history.failed_s = trio.current_time()
+
+    def next_version(self, member: NodeId) -> int:
+        """The version of IP for the next punch to a member."""
+        return self._histories[member].next_version
 
     def has_just_failed(self, member: NodeId) -> bool:
-        return trio.current_time() < self._failed_s.get(member, -math.inf) + PAUSE_S
+        """Whether the last punch to a member has failed, at most `PAUSE_S` ago."""
+        history = self._histories[member]
+        return bool(history.failures) and trio.current_time() < history.failed_s + PAUSE_S
+
+    def is_paused(self, member: NodeId) -> bool:
+        """Whether so many punches to a member have just failed that no user should wait for one."""
+        failures = max(self._histories[member].failures.values(), default=0)
+        return failures >= FAILURES_BEFORE_PAUSE and self.has_just_failed(member)

@@ -4,6 +4,7 @@ import math
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -148,14 +149,6 @@ async def running(members: Members, name: str, identity: Identity) -> AsyncItera
         await trio.sleep_forever()
         return True
 
-    @asynccontextmanager
-    async def connect(node: NodeId) -> AsyncIterator[Link]:
-        link = await dialer(members.known[node], LinkPurpose.RELAY)
-        try:
-            yield link
-        finally:
-            await link.aclose()
-
     async with running_listener(own, on_link) as listener:
         members.addresses[name] = listener.address
         members.known[identity.node] = Member(
@@ -165,7 +158,7 @@ async def running(members: Members, name: str, identity: Identity) -> AsyncItera
             identity,
             relay,
             Connector(own, lambda: members.known, dialer, relay, lambda: members, punches),
-            CallAcceptor(own, lambda: members.known, connect, serve, punches),
+            CallAcceptor(own, lambda: members.known, dialer, serve, punches),
             dialer,
             served,
             listener.refused,
@@ -470,3 +463,37 @@ async def test_a_call_through_a_dead_relay_names_that_relay(members: Members):
     ) as failed:
         await members.call(WEST, EAST)
     assert "outgoing connections to 127.0.0.1:1" in failed.value.mend
+
+
+@pytest.mark.parametrize(
+    ("rented", "traffic", "through", "took_s"),
+    [
+        ("is slow", Traffic.FETCHES, "rented", 1),
+        ("is slow", Traffic.COPIES, "rented", 1),
+        ("is slow", Traffic.QUERIES, "clinic", 0.25),
+        ("is busy", Traffic.FETCHES, "clinic", 0),
+        ("hangs", Traffic.FETCHES, "clinic", calls.RENTED_FIRST_S),
+        ("is known to be off", Traffic.FETCHES, "clinic", 0.25),
+    ],
+)
+async def test_a_clinic_relays_images_only_if_no_rented_relay_can(
+    autojump_clock, rented, traffic, through, took_s
+):
+    relays = Member(b"c", "clinic", Role.MEMBER, ()), Member(b"r", "rented", Role.RELAY, ())
+    holder = Member(b"h", "holder", Role.MEMBER, (), relays=(b"c", b"r"))
+    dialer = Dialer(None)
+    dialer.last_error = lambda _relay: rented == "is known to be off"
+    own = SimpleNamespace(identity=SimpleNamespace(node=b"o"))
+    known = {relay.node: relay for relay in relays}
+    connector = Connector(own, lambda: known, dialer, None, None, None)
+
+    async def call(relay, member, use):
+        if relay.role is Role.RELAY:
+            if rented == "is busy":
+                raise RelayBusy("The relay is busy.")
+            await trio.sleep(1 if rented == "is slow" else math.inf)
+        return SimpleNamespace(called_through=relay.node)
+
+    connector._call = call
+    link = await connector(holder, LinkPurpose.COPIES, traffic)
+    assert (known[link.called_through].name, trio.current_time()) == (through, took_s)

@@ -37,12 +37,14 @@ class Routers:
         self.dials = 0
         self.rejections = 0.0
         """How many dials are rejected before one passes."""
+        self.round_trip_s = 0.0
         self.loses_data = False
         self.far_ends: dict[tuple[int, int], trio.socket.SocketType] = {}
 
     async def connect_from(self, _family, local, remote) -> trio.SocketStream:
         self.dials += 1
         if self.dials <= self.rejections:
+            await trio.sleep(self.round_trip_s)
             raise OSError(errno.ECONNREFUSED, "rejected")
         ports = local[1], remote[1]
         if ports in self.far_ends and not self.loses_data:
@@ -130,12 +132,24 @@ async def test_a_punched_link_leaves_nothing_at_the_relay(members: Members, rout
     assert members[MIDDLE].relay.relayed_bytes == 0
 
 
-async def test_a_punch_dials_only_for_a_moment(closed_routers, autojump_clock):
+@pytest.mark.parametrize(("round_trip_s", "dials", "took_s"), [(0, 200, 0.2), (0.02, 100, 2)])
+async def test_a_punch_dials_only_for_a_moment_and_a_limited_number_of_times(
+    closed_routers, autojump_clock, round_trip_s, dials, took_s
+):
+    closed_routers.round_trip_s = round_trip_s
     hole = Hole(socket.AF_INET, ("127.0.0.1", 2000), PublicAddress("127.0.0.1", 3000))
     with pytest.raises(Unavailable):
         await hole.punch(hole_punching.PUNCH_S)
-    assert trio.current_time() == pytest.approx(2)
-    assert closed_routers.dials == pytest.approx(100, abs=1)
+    assert trio.current_time() == pytest.approx(took_s)
+    assert closed_routers.dials == pytest.approx(dials, abs=1)
+
+
+async def test_a_rejected_dial_is_repeated_without_a_pause(routers, autojump_clock):
+    routers.rejections = 3
+    routers.round_trip_s = 0.005
+    hole = Hole(socket.AF_INET, ("127.0.0.1", 2000), PublicAddress("127.0.0.1", 3000))
+    async with await hole.punch(hole_punching.PUNCH_S):
+        assert trio.current_time() == pytest.approx(3 * 0.005)
 
 
 async def test_a_punch_between_ipv4_and_ipv6_fails_at_once(routers, autojump_clock):
@@ -162,26 +176,49 @@ async def test_a_call_is_relayed_if_the_direct_handshake_stalls(members, routers
         (Traffic.COPIES, LinkPurpose.COPIES, Connection.PUNCHED),
     ],
 )
-async def test_after_a_failure_only_control_links_and_copies_try_again(
+async def test_after_two_failures_only_control_links_and_copies_try_again(
     members: Members, closed_routers, monkeypatch, traffic, purpose, expected
 ):
     members.limits = RelayLimits(connections=16, day_bytes=1 << 30)
     await members.wait_for_calls(EAST)
-    assert await connect(members) is Connection.RELAYED
+    for _ in range(2):
+        dials = closed_routers.dials
+        assert await connect(members) is Connection.RELAYED
+        assert closed_routers.dials > dials
     closed_routers.rejections = 0
     monkeypatch.setattr(calls, "HEAD_START_S", math.inf)
     assert await connect(members, traffic, purpose) is expected
     assert await connect(members) is expected, "only a success ends the pause for fetches"
 
 
-async def test_a_failure_counts_for_one_member_and_ten_minutes(mock_clock):
+async def test_failures_count_for_one_member_and_ten_minutes(mock_clock):
     punches = Punches(lambda: True)
-    punches.note_result(b"east", has_worked=False)
+    punches.note_result(b"east", 4, has_worked=False)
+    assert (punches.has_just_failed(b"east"), punches.is_paused(b"east")) == (True, False)
+    punches.note_result(b"east", 4, has_worked=False)
     mock_clock.jump(599)
-    assert punches.has_just_failed(b"east")
+    assert punches.is_paused(b"east")
     assert not punches.has_just_failed(b"west")
     mock_clock.jump(1)
-    assert not punches.has_just_failed(b"east")
+    assert (punches.has_just_failed(b"east"), punches.is_paused(b"east")) == (False, False)
+
+
+@pytest.mark.parametrize(
+    ("results", "versions", "is_paused"),
+    [
+        ([True, True], [4, 4], False),
+        ([False, True, True], [4, 6, 6], False),
+        ([False, True, False, False, True], [4, 6, 6, 4, 6], False),
+        ([False, False, False], [4, 6, 4], True),
+    ],
+)
+async def test_a_failed_punch_is_followed_by_the_other_version_of_ip(results, versions, is_paused):
+    punches = Punches(lambda: True)
+    for has_worked, version in zip(results, versions, strict=True):
+        assert not punches.is_paused(b"east")
+        assert punches.next_version(b"east") == version
+        punches.note_result(b"east", version, has_worked=has_worked)
+    assert punches.is_paused(b"east") == is_paused
 
 
 @pytest.mark.parametrize("limits", USED_UP)

@@ -54,7 +54,7 @@ async def test_an_invite_with_loopback_addresses_must_be_local(tmp_path):
 async def test_an_invite_for_other_machines_contains_no_loopback_addresses(tmp_path, monkeypatch):
     open_stream = trio.open_tcp_stream
 
-    async def open_on_loopback(host, port, **options):
+    async def open_on_loopback(host, port, version=4, **options):
         if not is_loopback(host):
             raise OSError("not tried")
         return await open_stream(host, port, **options)
