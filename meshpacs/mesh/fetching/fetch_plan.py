@@ -69,7 +69,7 @@ TAKEOVER_RATIO = 2
 """A holder takes over a leaf if the other one would need this many times as long."""
 
 ASSUMED_BYTES_S = 2_500_000
-"""The speed with which a holder that was never measured takes over leaves: 20 Mbit/s."""
+"""The speed that is assumed of a holder that was not measured: 20 Mbit/s."""
 
 LISTS = 64
 """Maximum leaf lists in flight from one holder."""

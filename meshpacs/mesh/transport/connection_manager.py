@@ -201,6 +201,11 @@ class ConnectionManager:
     def neighbours(self) -> tuple[NodeId, ...]:
         return tuple(self._control)
 
+    def recent_bytes_s(self, peer: NodeId) -> int | None:
+        """The bandwidth from a member, if bulk links have measured it recently."""
+        bandwidth = self._bandwidths.get((peer, LinkPurpose.BULK), Speed())
+        return bandwidth.recent_bytes_s(trio.current_time())
+
     async def say_goodbye(self) -> None:
         """Tell the neighbours that this node is shutting down cleanly, and close their links."""
         links = list(self._control.values())

@@ -43,12 +43,6 @@ BATCH_MESSAGES = 128
 BATCH_BYTES = 64 * limits.KIB
 """Size at which a write of several messages ends, so that a `Ping` never waits for long."""
 
-RECENT_S = 120.0
-"""Seconds for which a measured bandwidth counts as recent: enough to open the series of one study.
-
-A holder that is spared because it was slow for a moment is measured again only afterwards.
-"""
-
 OVERLAP_S = limits.HANDSHAKE_TIMEOUT_S + 2
 """Two links that became ready within this time were dialled at the same time: a handshake takes at
 most `HANDSHAKE_TIMEOUT_S`, and both sides see a link become ready within a round trip."""
@@ -308,9 +302,7 @@ class Link:
     @property
     def recent_bytes_s(self) -> int | None:
         """The bandwidth from the peer, if this link or an earlier one has measured it recently."""
-        bandwidth = self._channel.bandwidth
-        is_recent = trio.current_time() < bandwidth.sampled_s + RECENT_S
-        return bandwidth.bytes_s if is_recent else None
+        return self._channel.bandwidth.recent_bytes_s(trio.current_time())
 
     def _with_line(self, message: Message) -> Message:
         if isinstance(message, WantChunks) and message.codecs:

@@ -16,6 +16,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
+from meshpacs.mesh.fetching.fetch_plan import ASSUMED_BYTES_S
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.transport.link import Link
@@ -136,9 +137,12 @@ class MetadataFinder(Component):
         return selection.of(await self._context.executor.read(read))
 
     async def _holdings(self, study_uid: str, holders: Sequence[NodeId]) -> Holdings:
-        """The images of those holders that list them in time."""
+        """The images of those holders that list them in time, the fastest holder first."""
         found = await self._fetcher.holdings([(study_uid, holders)]) if holders else {}
-        return {node: entries for (node, _), entries in found.items()}
+        speed_of = self._context.connections.recent_bytes_s
+        listing = [node for node, _ in found]
+        listing.sort(key=lambda node: speed_of(node) or ASSUMED_BYTES_S, reverse=True)
+        return {node: found[node, study_uid] for node in listing}
 
     async def _receive(
         self,

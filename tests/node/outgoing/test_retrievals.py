@@ -170,3 +170,25 @@ async def test_a_frozen_holder_with_the_same_images_delays_no_retrieval(tmp_path
             assert not source.may_lack
             assert not any(member.is_missing for member in source.report.members)
         assert trio.current_time() - began_s < 1
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize("thin_number", [0, 1])
+async def test_metadata_does_not_come_from_a_holder_that_is_known_to_be_slow(tmp_path, thin_number):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        holders = await two_clinics(mesh, tmp_path)
+        ost = await mesh.member("Ost", holders[0])
+        await trio.sleep(5)
+        await holders[0].fetch(STUDY)
+        thin = holders[thin_number].context.node
+        ost.context.connections.recent_bytes_s = {thin: 250_000}.get
+        finder = ost.service.retrievals._metadata
+        receive, asked = finder._receive, []
+
+        async def note(holder, *arguments):
+            asked.append(holder)
+            return await receive(holder, *arguments)
+
+        finder._receive = note
+        await ost.service.retrievals.find_metadata(STUDY)
+        assert asked == [holders[1 - thin_number].context.node]
