@@ -7,7 +7,9 @@ need no pings, but it ends at a relay, and only Linux has it.
 
 import itertools
 import math
+from collections import deque
 from collections.abc import Callable
+from statistics import fmean
 
 import trio
 
@@ -34,6 +36,9 @@ two clocks drift apart, and absorbs a longer route within minutes."""
 RECENT_S = 5.0
 """Seconds after a wait in which the delay counts as the limit of copies."""
 
+SHOWN_SAMPLES = 50
+"""Number of samples whose mean speed is shown to users: ten seconds, as the speed oscillates."""
+
 FIRST_NONCE = 2**62
 """The nonce of the first ping. The engine's keepalives count from 1."""
 
@@ -48,12 +53,15 @@ class Direction:
         self.control = DelayControl(bytes_s)
         self.bucket = TokenBucket(lambda: self.control.bytes_s)
         self._sampled_s = -math.inf
+        self._speeds: deque[float] = deque(maxlen=SHOWN_SAMPLES)
+        """The speeds in use at the last samples."""
 
     @property
     def limit_bytes_s(self) -> float | None:
         """The speed that copies reach, if the delay is what limits them now; otherwise None."""
         is_limiting = trio.current_time() < self.bucket.paused_until_s + RECENT_S
-        return self.control.used_bytes_s if is_limiting and self.control.capacity_bytes_s else None
+        has_found_queue = self.control.capacity_bytes_s > 0
+        return fmean(self._speeds) if is_limiting and has_found_queue else None
 
     @property
     def is_ramping_up(self) -> bool:
@@ -78,6 +86,7 @@ class Direction:
         )
         self._sampled_s = sample.at_s
         self.control.adjust(sample)
+        self._speeds.append(self.control.used_bytes_s)
 
 
 class _UsualDelay:

@@ -109,7 +109,7 @@ async def test_an_upload_keeps_the_queue_short_although_one_neighbour_is_busy(ki
         wait_s, share = await wait_and_share(clinic.up)
         assert wait_s < 0.05
         assert share > 0.8
-        assert clinic.delays.upload.limit_bytes_s == pytest.approx(BYTES_S, rel=0.3)
+        assert clinic.delays.upload.limit_bytes_s == pytest.approx(BYTES_S, rel=0.15)
         assert clinic.delays.download.limit_bytes_s is None
         assert clinic.pings < 1.1 * trio.current_time() / PING_S
 
