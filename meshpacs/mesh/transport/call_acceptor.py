@@ -74,15 +74,16 @@ class CallAcceptor(Component):
             address=f"call of {caller.name}",
             on_valid=lambda: None,
         )
-        handshake = CallHandshake(perform, caller, relay, self._punches)
+        remote = public_address(call.seen) if self._punches.is_enabled() else None
+        # A punch needs both members to reach the relay by the same version of IP.
+        version = 4 if remote is None else remote.version
+        handshake = CallHandshake(perform, caller, relay, self._punches, version)
         if stream := await self._dial_back(caller, relay, call.token):
             return await handshake.over(stream, Connection.DIRECT)
-        remote = public_address(call.seen) if self._punches.is_enabled() else None
         if remote is None:
             stream = await self._accept_at(relay, AcceptCall(call.token))
             return await handshake.over(stream, Connection.RELAYED)
-        # A punch needs both members to reach the relay by the same version of IP.
-        stream = await self._accept_at(relay, AcceptCall(call.token, punches=True), remote.version)
+        stream = await self._accept_at(relay, AcceptCall(call.token, punches=True), version)
         # The caller chooses where it begins its handshake, so both connections are read at once.
         return await handshake.punched_or_relayed(stream, remote, head_start_s=0)
 

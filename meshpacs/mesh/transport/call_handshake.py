@@ -32,6 +32,8 @@ class CallHandshake(Component):
     _peer: Member
     _relay: NodeId
     _punches: Punches
+    _preferred: int
+    """The version of IP by which this member has tried to reach the relay."""
 
     async def over(self, stream: trio.SocketStream, connection: Connection) -> Link:
         """Perform the handshake over this stream."""
@@ -63,10 +65,9 @@ class CallHandshake(Component):
         except BaseException:
             relayed.socket.close()
             raise
-        has_worked = link.connection is Connection.PUNCHED
-        if has_worked:
+        if link.connection is Connection.PUNCHED:
             relayed.socket.close()
-        self._punches.note_result(self._peer.node, hole.version, has_worked=has_worked)
+        self._note_result(hole, link)
         return link
 
     async def punched(self, refused: trio.SocketStream, remote: PublicAddress) -> Link | None:
@@ -75,8 +76,14 @@ class CallHandshake(Component):
         hole = Hole.beside(refused, remote)
         with refused.socket, suppress(Unavailable):
             link = await self._through(hole, HEAD_START_S)
-        self._punches.note_result(self._peer.node, hole.version, has_worked=link is not None)
+        self._note_result(hole, link)
         return link
+
+    def _note_result(self, hole: Hole, link: Link | None) -> None:
+        if link is not None and link.connection is Connection.PUNCHED:
+            self._punches.note_success(self._peer.node, hole.version)
+        else:
+            self._punches.note_failure(self._peer.node, self._preferred)
 
     async def _through(self, hole: Hole, within_s: float = PUNCH_S) -> Link:
         return await self.over(await hole.punch(within_s), Connection.PUNCHED)

@@ -311,6 +311,7 @@ class Connector(Component):
         if use.purpose is LinkPurpose.CONTROL and not relay.relays_control_links:
             raise _refusal(CallAnswer(CallResult.BUSY), relay, member)
         request = self._request(member, use)
+        version = self._punches.next_version(member.node) if request.punches else 4
         stream = None
         with (
             self._relay.expect(member.node, request.token) as call,
@@ -319,7 +320,7 @@ class Connector(Component):
             if relay.node == self._authenticator.identity.node:
                 await self._call_here(member, call, Called(relay.node, request.token))
             else:
-                await self._call_through(relay, member, call, request)
+                await self._call_through(relay, member, call, request, version)
             stream = call.take_stream()
         if stream is None:
             raise call.refusal or _unanswered(member, relay)
@@ -332,7 +333,7 @@ class Connector(Component):
             purpose=use.purpose,
             address=f"called through {relay.name}",
         )
-        handshake = CallHandshake(perform, member, relay.node, self._punches)
+        handshake = CallHandshake(perform, member, relay.node, self._punches, version)
         if not call.is_relayed:  # the member has called back
             return await handshake.over(stream, Connection.DIRECT)
         remote = public_address(call.seen)
@@ -368,10 +369,12 @@ class Connector(Component):
             nursery.cancel_scope.cancel()
 
     async def _call_through(
-        self, relay: Member, member: Member, call: ExpectedCall, request: Call
+        self, relay: Member, member: Member, call: ExpectedCall, request: Call, version: int
     ) -> None:
-        """Call through another node, and wait until that answers or the member calls back."""
-        version = self._punches.next_version(member.node) if request.punches else 4
+        """Call through another node, and wait until that answers or the member calls back.
+
+        That node is dialled by this `version` of IP, if both have it.
+        """
         try:
             link = await self._dialer(relay, LinkPurpose.RELAY, version)
         except Unavailable as error:

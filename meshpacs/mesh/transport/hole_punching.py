@@ -44,8 +44,11 @@ MAX_DIALS = 200
 PAUSE_S = 600.0
 """Seconds after repeated failures in which no user waits for another punch to that member."""
 
-FAILURES_BEFORE_PAUSE = 2
-"""Failures in a row with one version of IP that begin the pause. A single one can be bad luck."""
+UNLUCKY_FAILURES = 1
+"""Failures after which a version of IP that has worked is still preferred."""
+
+IP_VERSIONS = 4, 6
+"""In the order of preference. Releases up to 0.8.0 punch by IPv4 if the relay has it."""
 
 FIRST_PORT = 1024
 
@@ -133,10 +136,10 @@ class Hole(Frozen):
 class _History(Mutable):
     """The punches to one member."""
 
-    next_version: int = 4
-    """The version of IP that has worked last, or the other one than that which has failed."""
+    worked: int | None = None
+    """The version of IP by which the last successful punch went."""
     failures: Counter[int] = field(default_factory=Counter)
-    """The failures since the last success, by version of IP."""
+    """The failures since then, by the version that their calls have preferred."""
     failed_s: float = 0.0
     """When the last of them was, in trio's clock."""
 
@@ -149,27 +152,33 @@ class Punches(Component):
     def __post_init__(self) -> None:
         self._histories: defaultdict[NodeId, _History] = defaultdict(_History)
 
-    def note_result(self, member: NodeId, version: int, *, has_worked: bool) -> None:
-        """Note the result of a punch with this version of IP."""
+    def note_success(self, member: NodeId, version: int) -> None:
+        """Note a punch that has worked by this version of IP."""
+        self._histories[member] = _History(worked=version)
+
+    def note_failure(self, member: NodeId, preferred: int) -> None:
+        """Note a failed punch, whose call has preferred this version of IP."""
         history = self._histories[member]
-        if has_worked:
-            history.next_version = version
-            history.failures.clear()
-        else:
-            history.next_version = 6 if version == 4 else 4
-            history.failures[version] += 1
-            history.failed_s = trio.current_time()
+        history.failures[preferred] += 1
+        history.failed_s = trio.current_time()
 
     def next_version(self, member: NodeId) -> int:
-        """The version of IP for the next punch to a member."""
-        return self._histories[member].next_version
+        """The version of IP that the next call of a member should prefer."""
+        history = self._histories[member]
+        if history.worked and history.failures[history.worked] <= UNLUCKY_FAILURES:
+            return history.worked
+        return min(IP_VERSIONS, key=lambda version: history.failures[version])
 
     def has_just_failed(self, member: NodeId) -> bool:
         """Whether the last punch to a member has failed, at most `PAUSE_S` ago."""
         history = self._histories[member]
-        return bool(history.failures) and trio.current_time() < history.failed_s + PAUSE_S
+        return history.failures.total() > 0 and trio.current_time() < history.failed_s + PAUSE_S
 
     def is_paused(self, member: NodeId) -> bool:
-        """Whether so many punches to a member have just failed that no user should wait for one."""
-        failures = max(self._histories[member].failures.values(), default=0)
-        return failures >= FAILURES_BEFORE_PAUSE and self.has_just_failed(member)
+        """Whether no user should wait for a punch, because both versions of IP have just failed.
+
+        Without IPv6, a call that prefers it is a second try by IPv4. The number of failures would
+        not do: calls come in bursts, which fail together.
+        """
+        failures = self._histories[member].failures
+        return all(failures[version] for version in IP_VERSIONS) and self.has_just_failed(member)

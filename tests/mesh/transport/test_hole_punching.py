@@ -193,9 +193,8 @@ async def test_after_two_failures_only_control_links_and_copies_try_again(
 
 async def test_failures_count_for_one_member_and_ten_minutes(mock_clock):
     punches = Punches(lambda: True)
-    punches.note_result(b"east", 4, has_worked=False)
-    assert (punches.has_just_failed(b"east"), punches.is_paused(b"east")) == (True, False)
-    punches.note_result(b"east", 4, has_worked=False)
+    punches.note_failure(b"east", 4)
+    punches.note_failure(b"east", 6)
     mock_clock.jump(599)
     assert punches.is_paused(b"east")
     assert not punches.has_just_failed(b"west")
@@ -203,21 +202,29 @@ async def test_failures_count_for_one_member_and_ten_minutes(mock_clock):
     assert (punches.has_just_failed(b"east"), punches.is_paused(b"east")) == (False, False)
 
 
+async def test_calls_that_fail_together_do_not_keep_ipv6_from_being_tried():
+    punches = Punches(lambda: True)
+    for _ in range(3):
+        punches.note_failure(b"east", 4)
+    assert punches.has_just_failed(b"east")
+    assert (punches.is_paused(b"east"), punches.next_version(b"east")) == (False, 6)
+
+
 @pytest.mark.parametrize(
     ("results", "versions", "is_paused"),
     [
-        ([True, True], [4, 4], False),
-        ([False, True, True], [4, 6, 6], False),
-        ([False, True, False, False, True], [4, 6, 6, 4, 6], False),
-        ([False, False, False], [4, 6, 4], True),
+        ([True, False, True], [4, 4, 4], False),
+        ([False, True, False, True], [4, 6, 6, 6], False),
+        ([False, False], [4, 6], True),
+        ([True, False, False, False], [4, 4, 4, 6], True),
     ],
 )
-async def test_a_failed_punch_is_followed_by_the_other_version_of_ip(results, versions, is_paused):
+async def test_failures_lead_to_the_other_version_of_ip(results, versions, is_paused):
     punches = Punches(lambda: True)
     for has_worked, version in zip(results, versions, strict=True):
         assert not punches.is_paused(b"east")
         assert punches.next_version(b"east") == version
-        punches.note_result(b"east", version, has_worked=has_worked)
+        (punches.note_success if has_worked else punches.note_failure)(b"east", version)
     assert punches.is_paused(b"east") == is_paused
 
 
