@@ -3,7 +3,8 @@
 Each way has a line of its own, with the sender in the north and the receiver in the south. The
 lines limit them, not the processor, so they run at the same time. Only `pixel` needs a whole core
 for JPEG-LS, and runs alone. `--only` takes "time", "bytes", "loss" and "first image", and for
-the rows of `wan_holders.py` "holders", or a part of a row's name such as "2 + 50".
+the rows of `wan_holders.py` "holders", or a part of a row's name such as "2 + 50". The rows of
+`wan_delay.py` are "telephone at 2 Mbit/s" and "telephone at 20 Mbit/s".
 """
 
 import os
@@ -18,11 +19,11 @@ from functools import partial
 from importlib.util import find_spec
 from itertools import count, cycle, islice
 from pathlib import Path
-from time import perf_counter, sleep
+from time import sleep
 
 import pydicom
 
-from benchmarks import first_image, wan_holders
+from benchmarks import first_image, wan_delay, wan_holders
 from benchmarks.measurement import (
     BenchmarkContext,
     Figure,
@@ -40,12 +41,12 @@ from benchmarks.wan_ways import (
     PEERS,
     PIXEL,
     ROUND_TRIP_MS,
-    STALL_S,
     TCP,
     Sample,
     Send,
     installed_ways,
     south_node,
+    wait_arrived,
 )
 from testbed.images import Study, write_slices
 from testbed.line import Line, slow_line
@@ -70,10 +71,10 @@ APPLIED_S = 5.0
 
 
 def bench(context: BenchmarkContext) -> list[Figure]:
-    """Measure with one holder, and then with two."""
+    """Measure with one holder, then with two, and then the delay of other packets."""
     context = replace(context, rounds=min(context.rounds, MOST_ROUNDS))
     try:
-        return _one_holder(context) + wan_holders.bench(context)
+        return _one_holder(context) + wan_holders.bench(context) + wan_delay.bench(context)
     except NotHere as error:
         raise Unmeasurable(str(error)) from error
 
@@ -242,7 +243,7 @@ def _first_images(context: BenchmarkContext, south: NodeProcess, sample: Sample)
         for number in range(context.rounds):
             context.say(f"Chromium, round {number + 1}")
             remote.append(first_image.open_study(page, uid))
-            _wait_arrived(south, sample)
+            wait_arrived(south, sample, MBIT)
             local.append(first_image.open_study(page, uid))
             south.run("delete", uid, "--yes")
         context.say("Chromium, after a prefetch")
@@ -279,18 +280,8 @@ def _prefetched(node: NodeProcess, sample: Sample) -> Iterator[None]:
         *("schedule", "add", "--name", str(patient.PatientName), "--patient-id", patient.PatientID),
         *("--birth-date", patient.PatientBirthDate, "--modality", "CT", "--description", "CT"),
     )
-    _wait_arrived(node, sample)
+    wait_arrived(node, sample, MBIT)
     yield
     node.configure("prefetch.enabled", False)
     sleep(APPLIED_S)
     node.run("delete", sample.study.uid, "--yes")
-
-
-def _wait_arrived(node: NodeProcess, sample: Sample) -> None:
-    """Wait for the end of a fetch that the node runs by itself."""
-    keys = [f"StudyInstanceUID={sample.study.uid}"]
-    until = perf_counter() + STALL_S + 2 * sample.size * 8 / (MBIT * 1e6)
-    while not node.ask("/v1/find", {"keys": keys, "scope": "local"})["matches"]:
-        if perf_counter() > until:
-            raise Unmeasurable("The study has not arrived in the south.")
-        sleep(0.5)

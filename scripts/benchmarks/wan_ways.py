@@ -91,14 +91,14 @@ Way = Callable[[Line, Path, Sequence[Sample]], AbstractContextManager[Send]]
 
 def installed_ways(context: BenchmarkContext) -> dict[str, Way]:
     """The ways whose programs are here, by name."""
-    default = partial(_clinics, without=PIXEL_MODULES)
+    default = partial(_fetches, without=PIXEL_MODULES)
     ways: dict[str, Way] = {
         ORTHANC: _orthanc_peers,
         RSYNC: _rsync,
         DEFAULT: default,
         NO_BBR: default,
         ONE_LINK: partial(default, one_link=True),
-        PIXEL: _clinics,
+        PIXEL: _fetches,
         TCP: _plain_tcp,
     }
     try:
@@ -229,6 +229,29 @@ def south_node(line: Line, folder: Path) -> NodeProcess:
 
 @contextmanager
 def _clinics(
+    line: Line, folder: Path, *, copies: int, without: Sequence[str], one_link: bool = False
+) -> Iterator[tuple[NodeProcess, NodeProcess]]:
+    """Two linked nodes, north and south, that cannot import the modules `without`."""
+    folder.mkdir()
+    customize_python(folder, without=without, one_link=one_link)
+    north, south = Installation(line.ends[0], folder / "north"), south_node(line, folder)
+
+    def options(node: NodeProcess, address: str) -> tuple[str, ...]:
+        listen = "--mesh-listen", f"{address}:7117"
+        return "--name", node.name, *listen, "--copies", str(copies), "--issuer", ISSUER
+
+    with ending([north, south]):
+        north.run("init", *options(north, ADDRESSES[0]))
+        north.up()
+        south.run("join", north.run("invite")["text"], *options(south, ADDRESSES[1]))
+        south.up()
+        with entered(south.name):
+            wait_complete([south], members=2)
+        yield north, south
+
+
+@contextmanager
+def _fetches(
     line: Line,
     folder: Path,
     samples: Sequence[Sample],
@@ -236,14 +259,7 @@ def _clinics(
     *,
     one_link: bool = False,
 ) -> Iterator[Send]:
-    """Two nodes that cannot import the modules `without`."""
-    folder.mkdir()
-    customize_python(folder, without=without, one_link=one_link)
-    north, south = Installation(line.ends[0], folder / "north"), south_node(line, folder)
-
-    def options(node: NodeProcess, address: str) -> tuple[str, ...]:
-        listen = f"{address}:7117"
-        return "--name", node.name, "--mesh-listen", listen, "--copies", "0", "--issuer", ISSUER
+    """A user in the south fetches the study."""
 
     def send(sample: Sample) -> float:
         with entered(south.name), Stopwatch() as watch:
@@ -252,17 +268,35 @@ def _clinics(
         south.run("delete", sample.study.uid, "--yes")
         return watch.s
 
-    with ending([north, south]):
-        north.run("init", *options(north, ADDRESSES[0]))
-        north.up()
-        south.run("join", north.run("invite")["text"], *options(south, ADDRESSES[1]))
-        south.start()
+    with _clinics(line, folder, copies=0, without=without, one_link=one_link) as (north, south):
         with entered(north.name):
             north.import_files(*{sample.folder for sample in samples})
-        south.wait_ready()
-        with entered(south.name):
-            wait_complete([south], members=2)
         yield send
+
+
+@contextmanager
+def replication(line: Line, folder: Path, _samples: Sequence[Sample]) -> Iterator[Send]:
+    """The north imports the study and copies it by itself. The copy stays: send a sample once."""
+
+    def send(sample: Sample) -> float:
+        with entered(north.name):
+            north.import_files(sample.folder)
+        with entered(south.name), Stopwatch() as watch:
+            wait_arrived(south, sample, line.mbit)
+        return watch.s
+
+    with _clinics(line, folder, copies=2, without=PIXEL_MODULES) as (north, south):
+        yield send
+
+
+def wait_arrived(node: NodeProcess, sample: Sample, mbit: float) -> None:
+    """Wait for the end of a transfer that the node runs by itself."""
+    keys = [f"StudyInstanceUID={sample.study.uid}"]
+    until = perf_counter() + STALL_S + 2 * sample.size * 8 / (mbit * 1e6)
+    while not node.ask("/v1/find", {"keys": keys, "scope": "local"})["matches"]:
+        if perf_counter() > until:
+            raise Unmeasurable("The study has not arrived in the south.")
+        sleep(0.5)
 
 
 def _check_count(what: str, count: int, files: Sequence[Path]) -> None:

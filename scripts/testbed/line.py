@@ -4,7 +4,7 @@ Many kernels have no `netem`. So each namespace gets a TUN device, and a process
 packets between them. TCP sees what it would see behind a router: the speed, the round trip, random
 losses, and those when the router's queue is full. Both ends default to CUBIC, as most hosts do.
 
-    python -m testbed.line DEVICE DEVICE MBIT     the forwarder; reads "ROUND_TRIP_MS LOSS" lines
+    python -m testbed.line DEVICE DEVICE MBIT QUEUE_S    forwards; reads "ROUND_TRIP_MS LOSS" lines
 """
 
 import json
@@ -28,7 +28,7 @@ ADDRESSES = ("198.18.0.1", "198.18.0.2")
 """Of the two ends. They are for benchmarks (RFC 2544), and not routed."""
 
 QUEUE_S = 0.1
-"""A packet that would wait longer for the line is dropped."""
+"""The default length of the queue. A packet that would wait longer for the line is dropped."""
 
 TICK_S = 0.001
 """The forwarder wakes no more often, to leave the processor to what is measured."""
@@ -45,6 +45,7 @@ class Line:
 
     ends: tuple[str, str]
     """The names of the namespaces, in the order of `ADDRESSES`."""
+    mbit: float
     forwarder: subprocess.Popen[bytes]
 
     def set_quality(self, round_trip_ms: float, loss: float = 0.0) -> None:
@@ -66,7 +67,12 @@ def device_bytes(namespace: str) -> tuple[int, int]:
 
 @contextmanager
 def slow_line(
-    name: str, mbit: float, round_trip_ms: float, *, only_cubic: bool = False
+    name: str,
+    mbit: float,
+    round_trip_ms: float,
+    *,
+    queue_s: float = QUEUE_S,
+    only_cubic: bool = False,
 ) -> Iterator[Line]:
     """Two new namespaces, and a line between them with this speed in each direction.
 
@@ -84,11 +90,11 @@ def slow_line(
             ip("-n", namespace_of(end), "link", "set", DEVICE, "up")
             cubic = ("lock", "cubic") if only_cubic else ("cubic",)
             ip("-n", namespace_of(end), "route", "add", other, "dev", DEVICE, "congctl", *cubic)
-        command = sys.executable, "-m", "testbed.line", *map(str, (*devices, mbit))
+        command = sys.executable, "-m", "testbed.line", *map(str, (*devices, mbit, queue_s))
         with subprocess.Popen(
             command, 0, stdin=subprocess.PIPE, pass_fds=devices, cwd=Path(__file__).parents[1]
         ) as forwarder:  # it ends with its stdin
-            line = Line(ends, forwarder)
+            line = Line(ends, mbit, forwarder)
             line.set_quality(round_trip_ms)
             yield line
 
@@ -118,6 +124,7 @@ class Direction:
     """The packets on their way from one end to the other."""
 
     bytes_per_s: float
+    queue_s: float = QUEUE_S
     delay_s: float = 0.0
     loss: float = 0.0
     draw: random.Random = field(default_factory=lambda: random.Random(1))
@@ -128,7 +135,7 @@ class Direction:
 
     def send(self, packet: bytes, now_s: float) -> None:
         """Accept a packet, unless the queue is full. A lost one takes its time on the line, too."""
-        if self.free_s <= now_s + QUEUE_S:
+        if self.free_s <= now_s + self.queue_s:
             self.free_s = max(self.free_s, now_s) + len(packet) / self.bytes_per_s
             if self.draw.random() >= self.loss:
                 self.packets.append((self.free_s + self.delay_s, packet))
@@ -139,9 +146,9 @@ class Direction:
             yield self.packets.popleft()[1]
 
 
-def forward(one: int, other: int, mbit: float) -> None:
+def forward(one: int, other: int, mbit: float, queue_s: float) -> None:
     """Forward packets between two devices until stdin ends."""
-    ways = [(Direction(mbit * 1e6 / 8), *ends) for ends in ((one, other), (other, one))]
+    ways = [(Direction(mbit * 1e6 / 8, queue_s), *ends) for ends in ((one, other), (other, one))]
     while True:
         due = [way.packets[0][0] for way, _, _ in ways if way.packets]
         wait_s = max(min(due) - monotonic(), 0) if due else None
@@ -171,4 +178,4 @@ def take_priority() -> None:
 if __name__ == "__main__":
     take_priority()
     with suppress(KeyboardInterrupt):
-        forward(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]))
+        forward(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]), float(sys.argv[4]))

@@ -30,6 +30,14 @@ def test_the_line_delays_packets_keeps_its_speed_and_drops_what_its_queue_cannot
     assert [packet[0] for packet in way.arrived(9.0)] == [2]
 
 
+def test_a_longer_queue_delays_packets_instead_of_dropping_them() -> None:
+    way = Direction(bytes_per_s=1000, queue_s=1.0)
+    for number in range(5):
+        way.send(bytes([number]) * 400, now_s=0.0)
+    assert [packet[0] for packet in way.arrived(1.0)] == [0, 1]
+    assert [packet[0] for packet in way.arrived(9.0)] == [2]
+
+
 def test_the_line_loses_its_share_of_packets() -> None:
     way = Direction(bytes_per_s=1e9, loss=0.01)
     for _ in range(10_000):
@@ -47,7 +55,7 @@ def test_without_the_program_for_namespaces_it_says_what_it_needs(tmp_path, monk
 @pytest.mark.slow
 @pytest.mark.no_fork
 @pytest.mark.live
-@pytest.mark.timeout(240)
+@pytest.mark.timeout(360)
 def test_each_sample_is_compared_with_plain_tcp_on_the_same_line(tmp_path: Path) -> None:
     try:
         with slow_line("probe", 1, 1):
@@ -64,3 +72,4 @@ def test_each_sample_is_compared_with_plain_tcp_on_the_same_line(tmp_path: Path)
     thin = figures["holders at 2 + 50 Mbit/s, generated CT: sent by the slower"]
     assert thin.goal is not None
     assert sum(name.endswith(": both : alone") for name in figures) == 6
+    assert "telephone at 20 Mbit/s: copies, share of the line" in figures
