@@ -1,7 +1,7 @@
 """`PortMapping`: asks the router to forward the mesh port to this node.
 
-It asks by NAT-PMP (RFC 6886), and then by UPnP. A node that listens on loopback only, or whose
-administrator has set `mesh.advertise`, asks nobody.
+It asks by NAT-PMP (RFC 6886), and then by UPnP. A node that listens on loopback only asks nobody.
+Nor does one that has `mesh.advertise` without `mesh.map_advertised_port`.
 """
 
 import ipaddress
@@ -65,6 +65,10 @@ ROUTES = Path("/proc/net/route")
 
 class _NoAnswer(Unavailable):
     """No router has answered in this protocol."""
+
+
+class _NoUpnp(Unavailable):
+    """The library for UPnP is not installed."""
 
 
 class _Mapping(Frozen):
@@ -160,6 +164,10 @@ async def _map(port: int, outside: int, upnp: "_UpnpClient") -> _Mapping:
         return await upnp.map(port)
     except _NoAnswer as silent:
         raise (refusal or silent) from silent
+    except _NoUpnp as missing:
+        if refusal is None or isinstance(refusal, _NoAnswer):
+            raise  # few routers know NAT-PMP, so its silence says little
+        raise Unavailable(f"{refusal.what} {missing.what}") from missing
 
 
 def _is_public(host: str) -> bool:
@@ -268,7 +276,7 @@ class _UpnpClient:
             Unavailable: the router refused or did not answer, or the process failed.
         """
         if find_spec("miniupnpc") is None:
-            raise _NoAnswer("The router was not asked, because miniupnpc is missing.")
+            raise _NoUpnp("UPnP is not installed: the Python package miniupnpc is missing.")
         try:
             await self._run(upnp_worker.Discover())
         except LocalFault as error:

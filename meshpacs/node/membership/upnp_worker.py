@@ -79,10 +79,29 @@ def _add_mapping(router: Any, port: int, *, lease_s: int) -> int:
     try:
         add(lease_s)
     except Exception:  # noqa: BLE001 - routers with only permanent leases answer 725, or 402
-        add(0)
+        try:
+            add(0)
+        except Exception as refusal:
+            _check_conflict(router, port, refusal)
+            raise
     with suppress(Exception):  # not all routers tell what they have granted
         return int(router.getspecificportmapping(port, "TCP")[4]) or lease_s
     return lease_s
+
+
+def _check_conflict(router: Any, port: int, refusal: Exception) -> None:
+    """Explain a refusal whose cause is a mapping to another host, or to this host's former address.
+
+    Raises:
+        LocalFault: that is the cause.
+    """
+    host = ""
+    with suppress(Exception):  # some routers show a mapping only to its own host
+        host = router.getspecificportmapping(port, "TCP")[0]
+    if host and host != router.lanaddr:
+        raise LocalFault(f"port {port} is mapped to another address, {host}")
+    if not host and str(refusal) == "ConflictInMappingEntry":
+        raise LocalFault(f"port {port} is mapped to another address")
 
 
 if __name__ == "__main__":

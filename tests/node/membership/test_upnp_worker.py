@@ -64,6 +64,14 @@ async def client():
         ("def externalipaddress(_): return ''", "no public address"),
         ("def externalipaddress(_): return '0.0.0.0'", "no public address"),
         ("def addportmapping(*_): refuse('Conflict')", "refused to forward a port: Conflict."),
+        (
+            "lanaddr = '10.0.0.3'; addportmapping = lambda *_: refuse('ConflictInMappingEntry')",
+            "port 7117 is mapped to another address, 10.0.0.2.",
+        ),
+        (
+            "addportmapping = getspecificportmapping = lambda *_: refuse('ConflictInMappingEntry')",
+            r"port 7117 is mapped to another address\.",
+        ),
         ("def selectigd(_): os.abort()", "by UPnP has failed"),
     ],
 )
@@ -106,3 +114,14 @@ async def test_the_port_is_mapped_after_a_crash_and_removed_at_the_stop(install,
     assert calls.read_text().endswith("removed\n")
     with pytest.raises(ProcessLookupError):
         os.kill(worker, 0)
+
+
+async def test_the_silence_of_nat_pmp_does_not_hide_that_upnp_is_missing(monkeypatch, client):
+    async def silent(*_):
+        raise port_mapping._NoAnswer("The router does not answer.")
+
+    monkeypatch.setattr(port_mapping, "_gateway", lambda: "10.0.0.1")
+    monkeypatch.setattr(port_mapping, "_map_by_nat_pmp", silent)
+    monkeypatch.setattr(port_mapping, "find_spec", lambda _: None)
+    with pytest.raises(port_mapping.Unavailable, match=r"^UPnP is not installed"):
+        await port_mapping._map(7117, 7117, client)

@@ -30,6 +30,7 @@ NOT_ON_THE_PAGE = (
     "dicom/scp/accepted_association.py", "dicom/scp/storage_commitment.py", "json_xml/*",
     "query/parser.py", "node/worklist/work_item*", "web/dicomweb/*/*", "web/dicomweb/ups_rs.py",
     "web/sharing/direct_channels.py", "web/sharing/stored_annotations.py", "*/port_mapping.py",
+    "*/upnp_worker.py",
     # Diagnoses of an instance's bytes, and of programming errors.
     "transcoding/*", "compression/*", "mesh/protocol/codec.py", "mesh/transport/noise.py",
 )  # fmt: skip
