@@ -211,6 +211,11 @@ async def _serve_and_close(
 
 def listen_remedy(error: OSError, option: str) -> str:
     """The remedy for an address that cannot be bound. `option` sets that address."""
+    if error.errno == errno.EAFNOSUPPORT:
+        return phrase(
+            "This host has no IPv6. Remove that address from config.toml or from {option}.",
+            option=option,
+        )
     if error.errno == errno.EADDRNOTAVAIL:
         return phrase(
             "This host does not have that address. Choose another in config.toml or with "

@@ -132,6 +132,9 @@ class HomeLayout:
     )
     boot_file = HomeFile("boot", "the last boot number", YES, ANEW, NONE)
     last_heard = HomeFile("last-heard.json", "when each member was last heard", YES, ANEW, NONE)
+    public_address = HomeFile(
+        "public-address.json", "the router's last two public addresses", YES, ANEW, NONE
+    )
     copies = HomeFile("copies.sqlite", "leases, and who holds which study", YES, ANEW, NONE)
 
     # ------------------------------------------------------------ settings and access

@@ -69,8 +69,12 @@ AFTER_A_FAULT = {
 }  # fmt: skip
 """Rows of which a home has no file while all goes well."""
 
-ELSEWHERE = {H.logs, H.images_path, H.s3_key_entered, H.unreleased, H.opt_outs_file, H.compaction}
-"""Those that need Windows, a second disk, an earlier release or a week, or end with `s3 move`."""
+ELSEWHERE = {
+    H.logs, H.images_path, H.s3_key_entered, H.unreleased, H.opt_outs_file, H.compaction,
+    H.public_address,
+}  # fmt: skip
+"""Those that need Windows, a second disk, a router, an earlier release or a week, or end with
+`s3 move`."""
 
 
 def quiet(*_):

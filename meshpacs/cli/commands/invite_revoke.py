@@ -68,8 +68,15 @@ def invite(role: str, expires: str, withdraw: str | None, *, local: bool, home: 
     if not local and all(map(is_private, hosts)):
         yield warning(
             f"It points to {' and '.join(hosts)}, which can be reached only from your local "
-            "network. For a clinic elsewhere, first open a port of your router, or add a relay: "
-            "see Clinics behind routers in `meshpacs help connect-clinics`."
+            "network. For a clinic elsewhere, first open a port of your router, which some "
+            "internet connections do not allow, or add a relay: see Clinics behind routers in "
+            "`meshpacs help connect-clinics`."
+        )
+    if address := invitation.get("changing_address"):
+        yield warning(
+            f"The only way into the mesh is your router's address, {address}. If your provider "
+            "changes it, the other clinics are cut off. Unless it is fixed, use a dynamic DNS name "
+            "or rent a relay: see Clinics behind routers in `meshpacs help connect-clinics`."
         )
 
 

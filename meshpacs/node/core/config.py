@@ -110,6 +110,11 @@ class Config(Frozen):
         "mesh.map_port", "false", 'Ask the router to forward the port, unless "advertise" is set.',
         restart=True,
     )] = True
+    map_advertised_port: Annotated[bool, Setting(
+        "mesh.map_advertised_port", "true",
+        'Let "map_port" apply although "advertise" is set, as for a dynamic DNS name.',
+        restart=True,
+    )] = False
     hole_punching: Annotated[bool, Setting(
         "mesh.hole_punching", "false",
         "Connect to members behind routers straight through both routers, if these allow it. Those "

@@ -27,6 +27,7 @@ from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.checks import CHECK_S, Report
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import only_loopback, reach
+from meshpacs.node.health.address_findings import with_address_change
 from meshpacs.node.health.member_monitor import MemberMonitor
 from meshpacs.node.health.mesh_findings import compared, member_problems, mesh_problems
 from meshpacs.node.health.overlay import overlay_of
@@ -121,7 +122,14 @@ class StatusReporter(Component):
         views.sort(key=lambda view: (view.name.casefold(), view.node))
         if context.node in state.revoked:
             return tuple(views)
-        return tuple(compared(views, seen, self._paths.blocked, state.members))
+        views = compared(views, seen, self._paths.blocked, state.members)
+        change = self._relay_links.address_history.change
+        if change and (own := state.members.get(context.node)):
+            is_advertised = bool(context.config.config.advertise)
+            views = with_address_change(
+                views, seen, members, own=own, change=change, is_advertised=is_advertised
+            )
+        return tuple(views)
 
     async def mesh_problems(self, kinds: ProblemKinds | None = None) -> tuple[Problem, ...]:
         """The problems of the mesh that no verdict on another member shows."""

@@ -283,7 +283,15 @@ class Membership:
             role=role,
             expires_us=invite.expires_s * 1_000_000,
             addresses=read_invite(text).addresses,
+            changing_address="" if local or self._has_other_way_in() else self._mapped_address,
         )
+
+    def _has_other_way_in(self) -> bool:
+        """Whether the mesh can be reached from the internet without the mapped address."""
+        context = self._context
+        others = (m for m in context.roster.members().values() if m.node != context.node)
+        is_other_open = any(not (m.relays or only_private(m.addresses)) for m in others)
+        return is_other_open or not only_private(context.config.config.advertise)
 
     def _addresses_of_others(self, *, local: bool) -> tuple[str, ...]:
         """One address of each other member, for use while this node is off or cannot be dialled.

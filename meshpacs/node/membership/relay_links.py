@@ -24,6 +24,7 @@ from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import local_port_worker, only_loopback, only_private
+from meshpacs.node.membership.address_change import AddressHistory
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.port_mapping import PortMapping
 from meshpacs.node.membership.views import ReachView
@@ -98,6 +99,7 @@ class RelayLinks:
         """When members were last asked to dial this node, in trio's clock."""
         self._checks = 0
         self._port_mapping = PortMapping(self._use_mapped)
+        self.address_history = AddressHistory(context.home.public_address)
         self._dialled: bool | None = None
         """Whether other members can dial this node; None: no relay has tried."""
         self._doubtful = False
@@ -121,11 +123,10 @@ class RelayLinks:
         """How others reach this node, and what it relays for them."""
         names = self._context.names()
         relay = self._relay
-        configured = self._context.config.config.advertise  # so the router's answer does not matter
         return ReachView(
             dialled=self._dialled,
             relays=tuple(names[node] for node in self._links if node in names),
-            router="" if configured else self._port_mapping.answer,
+            router=self._port_mapping.answer if self._maps_port() else "",
             relays_for=tuple(
                 names[node]
                 for node, member in self._context.roster.members().items()
@@ -146,9 +147,12 @@ class RelayLinks:
     def workers(self) -> Iterator[Worker]:
         """The workers that keep this node reachable. Call it once the node listens."""
         yield self._worker
-        config = self._context.config.config
-        if config.map_port and not config.advertise:
+        if self._maps_port():
             yield local_port_worker("port_mapping", self._context.listening, self._port_mapping.run)
+
+    def _maps_port(self) -> bool:
+        config = self._context.config.config
+        return config.map_port and (config.map_advertised_port or not config.advertise)
 
     async def _keep_up(self) -> float | None:
         """Keep links with relays if they are needed. Return a short pause while one is lost."""
@@ -180,6 +184,8 @@ class RelayLinks:
         """Publish the router's port."""
         with logged("reachability_not_published"):  # the membership's worker tries again
             await self._membership.publish_mapped(address)
+        with logged("public_address_not_written"):
+            await self.address_history.note(address, self._context.clock.wall())
 
     def _leave_unsuitable(self) -> None:
         """Close the links to relays that have been revoked or that need relays themselves."""
@@ -191,23 +197,32 @@ class RelayLinks:
     def _is_check_due(self) -> bool:
         """Whether relays are missing, or members should try again to dial this node."""
         if not self._dialled:
-            return len(self._links) < RELAYS
+            return len(self._links) < RELAYS or any(map(self._is_wanted, self._candidates()))
         links = [link.ready_s for link in self._context.connections.links()]
         # If all links have been replaced, this node may have another address.
         renewed = bool(links) and min(links) > self._checked_s
         is_old = trio.current_time() - self._checked_s >= self._times.check_s
         return self._urgent or renewed or is_old
 
+    def _is_wanted(self, relay: NodeId) -> bool:
+        """Whether a relay would fill a gap, or is a dedicated one that would replace a clinic."""
+        if self._is_dedicated(relay):
+            return sum(map(self._is_dedicated, self._links)) < RELAYS
+        return len(self._links) < RELAYS
+
+    def _is_dedicated(self, relay: NodeId) -> bool:
+        member = self._context.roster.members().get(relay)
+        return member is not None and member.role is Role.RELAY
+
     async def _check(self) -> None:
-        """Ask relays until `RELAYS` of them have answered."""
+        """Ask the relays that are wanted, one after another."""
         self._checked_s = trio.current_time()
         self._checks += 1
         for relay in self._candidates():
-            if len(self._links) >= RELAYS:
-                break
-            tried = trio.Event()
-            self._worker.start_soon(self._wait_at, relay, tried)
-            await tried.wait()
+            if self._is_wanted(relay):
+                tried = trio.Event()
+                self._worker.start_soon(self._wait_at, relay, tried)
+                await tried.wait()
         if self._links:
             self._doubtful |= self._urgent  # a member has failed to dial this node already
             await self._evaluate()
@@ -255,13 +270,19 @@ class RelayLinks:
                 relays = () if dialled else self._relays_to_publish()
                 await self._membership.publish_reachability(relays, reached)
             self._update_callable()
-        if self._dialled:
-            for link in self._links.values():
+        needed = () if self._dialled else self._best_relays()
+        for relay, link in self._links.items():
+            if relay not in needed:
                 link.scope.cancel()
+
+    def _best_relays(self) -> tuple[NodeId, ...]:
+        """At most `RELAYS` of the linked relays, dedicated ones first."""
+        by_distance = sorted(self._links, key=self._distance)
+        return tuple(sorted(by_distance, key=self._is_dedicated, reverse=True)[:RELAYS])
 
     def _relays_to_publish(self) -> tuple[NodeId, ...]:
         published = self._published_relays()
-        linked = tuple(sorted(self._links, key=self._distance))
+        linked = self._best_relays()
         return published if set(linked) <= set(published) else linked
 
     def _published_relays(self) -> tuple[NodeId, ...]:

@@ -33,6 +33,8 @@ class InviteView(Frozen):
     role: Role
     expires_us: Micros
     addresses: tuple[str, ...]
+    changing_address: str = ""
+    """The router's public IP address and port, if the mesh can be reached at no other address."""
 
 
 class FounderView(Frozen):

@@ -116,6 +116,7 @@ def test_every_key_of_the_file_takes_effect():
         mesh_listen=("127.0.0.1:1",),
         advertise=("nord.example.org:7117",),
         map_port=False,
+        map_advertised_port=True,
         hole_punching=False,
         discover=False,
         http_listen="127.0.0.1:2",

@@ -249,3 +249,57 @@ async def test_five_clinics_that_nobody_can_dial_answer_through_a_full_relay_tha
         await search(first)
         assert asked
         assert relay.context.node not in asked
+
+
+@pytest.mark.expensive
+async def test_a_dedicated_relay_that_joins_or_returns_replaces_one_of_two_clinics(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder("Nord", relay_times=FAST)
+        south = await mesh.member("Süd", north, relay_times=FAST)
+        east = await mesh.member("Ost", north, **HIDDEN)
+        clinics = {north.context.node, south.context.node}
+
+        def published():
+            return north.context.roster.members()[east.context.node].relays
+
+        async def until_used():
+            await until(lambda: published()[0] == relay.context.node)
+            await until(lambda: east.service.status._relay_links._links.keys() == set(published()))
+            assert len(published()) == 2
+
+        await until(lambda: set(published()) == clinics)
+        relay = mesh.new_node("Relay")
+        await relay.join(north.service.membership.invite(Role.RELAY, local=True).text)
+        await relay.start()
+        await until_used()
+        await relay.stop()
+        await until(lambda: set(published()) == clinics)
+        await relay.start()
+        await until_used()
+
+
+@pytest.mark.expensive
+async def test_a_node_that_waits_at_two_clinics_asks_no_third(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder("Nord", relay_times=FAST)
+        await mesh.member("Süd", north, relay_times=FAST)
+        await mesh.member("West", north, relay_times=FAST)
+        east = await mesh.member("Ost", north, **HIDDEN)
+        links = east.service.status._relay_links
+        await until(lambda: len(links._links) == 2 and links._candidates())
+        assert not links._is_check_due()
+
+
+@pytest.mark.parametrize(
+    ("flags", "is_mapped"),
+    [
+        ({"map_port": True}, False),
+        ({"map_port": True, "map_advertised_port": True}, True),
+        ({"map_port": False, "map_advertised_port": True}, False),
+    ],
+)
+async def test_only_its_own_setting_maps_a_port_beside_advertise(tmp_path, flags, is_mapped):
+    async with local_mesh(tmp_path) as mesh:  # on loopback, so no router is asked
+        north = await mesh.founder(advertise=("127.0.0.1:1",), **flags)
+        workers = [worker.name for worker in north.service.status._relay_links.workers()]
+        assert ("port_mapping" in workers) is is_mapped
