@@ -1,9 +1,12 @@
 """Times, sizes, counts and states as commands write them."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import cache
 from pathlib import Path
 from typing import Any
+
+_LATEST_S = 2**33
+"""A time that every platform can still write as a date."""
 
 
 def clock(unix_us: int, *, now: datetime | None = None) -> str:
@@ -18,6 +21,14 @@ def clock(unix_us: int, *, now: datetime | None = None) -> str:
 def day(unix_us: int) -> str:
     """Write the day of a time as `Thursday, 2027-01-07`."""
     return datetime.fromtimestamp(unix_us / 1e6, UTC).astimezone().strftime("%A, %Y-%m-%d")
+
+
+def coming_day(unix_us: int, *, now: datetime | None = None) -> str:
+    """Write a time of the next six days as `Thu 07:00`, and any other as 2027-01-07."""
+    then = datetime.fromtimestamp(min(unix_us / 1e6, _LATEST_S), UTC).astimezone()
+    today = (now or datetime.now(UTC)).astimezone().date()
+    is_near = today <= then.date() <= today + timedelta(days=6)
+    return then.strftime("%a %H:%M" if is_near else "%Y-%m-%d")
 
 
 def iso_day(date: str) -> str:

@@ -153,6 +153,27 @@ def indented(lines: Iterable[str]) -> Iterator[str]:
     return (f"  {line}" for line in lines)
 
 
+def notice_lines(notices: Iterable[Json]) -> Lines:
+    """Yield notices under a heading that sets them apart from problems, and each remedy once.
+
+    A finding which says itself that it needs no action is only for JSON.
+    """
+    from meshpacs.common.problems import NO_ACTION
+
+    by_remedy: dict[str, list[str]] = {}
+    for notice in notices:
+        if notice["mend"] != NO_ACTION:
+            by_remedy.setdefault(notice["mend"], []).append(notice["what"])
+    if by_remedy:
+        yield ""
+        yield Line("Notices", "bold")
+    # Those without a remedy come last, or they would seem to share the next one.
+    for remedy in sorted(by_remedy, key=lambda remedy: not remedy):
+        yield from indented(by_remedy[remedy])
+        if remedy:
+            yield textwrap.indent(remedy, "    ")
+
+
 def listed(entries: Sequence[str], *, err: bool = False) -> Lines:
     """Yield the first entries of a list, and how many more there are."""
     for entry in entries[:LISTED]:

@@ -42,6 +42,10 @@ class Table:
             out = console()
             out.print(self.fitted(out.width), soft_wrap=True)
 
+    def fits(self, width: int) -> bool:
+        """Whether no cell has to be wrapped in a terminal that is `width` columns wide."""
+        return _total(self._wanted_widths()) <= width
+
     def fitted(self, width: int) -> "Text":
         """Return the table for a terminal that is `width` columns wide."""
         lines = list(self._lines(min(width, self._max_width or width)))
@@ -63,17 +67,25 @@ class Table:
                     yield text(" " * GAP) + first
                     yield from (text(" " * 2 * GAP) + line for line in more)
 
+    def _wanted_widths(self) -> dict[int, int]:
+        """Return the width of each column's longest line."""
+        from rich.cells import cell_len
+
+        return {
+            column: max(cell_len(line) for cell in cells for line in cell.plain.split("\n"))
+            for column, cells in enumerate(zip(self._headings, *self._rows, strict=False))
+        }
+
     def _widths(self, width: int) -> dict[int, int]:
         """Return the width of each column that stays in the table."""
         from rich.cells import cell_len
 
         widths = {}
-        wanted = {}
+        wanted = self._wanted_widths()
         for column, heading in enumerate(self._headings):
             lines = [line for row in self._rows for line in row[column].plain.split("\n")]
             words = lines if column in self._right else " ".join(lines).split()
             widths[column] = max(map(cell_len, ["", *words, *heading.plain.split()]))
-            wanted[column] = max(map(cell_len, [*lines, *heading.plain.split("\n")]))
         while _total(widths) > width and len(widths) > 1:
             longest = max(list(widths)[1:], key=widths.__getitem__)
             # Narrow a column without a heading instead: elsewhere its cells would lack a label.

@@ -51,6 +51,9 @@ FIRST_WORDINGS = {
 otherwise an update would send an alert again, and end a silence that matches the label `trouble`.
 """
 
+NO_ACTION = phrase("No action is needed.")
+"""The remedy of a finding that only describes a healthy state. Commands and the page omit it."""
+
 
 class Health(IntEnum):
     """State of a node. The number is the exit code of `meshpacs status`."""

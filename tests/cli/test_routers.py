@@ -51,6 +51,7 @@ def check_reports(mesh: RoutedMesh, connection: str) -> None:
     assert ("Hole punching has failed" in notes) == has_failed
     for text in (notes, peer["finding"]["mend"]):
         assert ("forwarded port" in text) == has_failed
+        assert ("cannot have one" in text) == has_failed
 
 
 def test_images_pass_the_relay_only_if_a_router_has_random_ports(mesh: RoutedMesh, tmp_path):

@@ -1,13 +1,12 @@
 """`meshpacs health`: shows what an administrator has to act on, as text and as an exit code."""
 
-from textwrap import indent
-
 import click
 
 from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.cli.clinic_health import clinics_lines
 from meshpacs.cli.commands.status import EXIT_CODES, problem_lines
 from meshpacs.cli.node_command import Answer, Output, node_command
+from meshpacs.cli.output import notice_lines
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
@@ -68,10 +67,7 @@ def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Out
     elif acknowledge:
         yield "There was nothing to acknowledge."
     yield from problem_lines(view)
-    for note in view["notes"]:
-        yield f"  {note['what']}"
-        if note["mend"]:
-            yield indent(note["mend"], "    ")
+    yield from notice_lines(view["notes"])
 
 
 @node_command()

@@ -1,16 +1,22 @@
 """`meshpacs peers`: lists the other members and their problems."""
 
+from collections.abc import Sequence
+
 import click
 
+from meshpacs.admin_client import wording
 from meshpacs.admin_client.transport import Client
 from meshpacs.admin_client.wording import clock, labels, milliseconds, plural, size, verdict_words
 from meshpacs.cli.clinic_health import clinics_lines
 from meshpacs.cli.node_command import Answer, Output, node_command
-from meshpacs.cli.output import Json, Line, Lines, text
+from meshpacs.cli.output import Json, Line, Lines, console, notice_lines, text
 from meshpacs.cli.tables import Table
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"peers": "List the other clinics, and whether they can be reached."}}
+
+SELF_EVIDENT = ("online", "unknown", "closed")
+"""The verdicts whose finding adds nothing to a member's line."""
 
 
 @node_command()
@@ -20,6 +26,11 @@ COMMANDS = {"Mesh": {"peers": "List the other clinics, and whether they can be r
     nargs=2,
     metavar="NAME HOST:PORT",
     help="Connect to a clinic at this address. Needed only if both clinics have new addresses.",
+)
+@click.option(
+    "--details",
+    is_flag=True,
+    help="Also show roles, addresses, versions, round trips, traffic, clocks and usual hours.",
 )
 @click.option(
     "--watch",
@@ -32,7 +43,9 @@ COMMANDS = {"Mesh": {"peers": "List the other clinics, and whether they can be r
     is_flag=True,
     help="Check every member now, and show its links and its health.",
 )
-def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: Home) -> Output:
+def peers(
+    moved: tuple[str, str] | None, *, details: bool, watch: bool, everyone: bool, home: Home
+) -> Output:
     """List the other clinics, whether they can be reached, and what is wrong.
 
     Exits with 1 if one cannot be reached or has a problem, or if the mesh is split.
@@ -41,6 +54,8 @@ def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: H
         raise click.UsageError("Give either --watch or --address.")
     if everyone and (watch or moved):
         raise click.UsageError("Give --all without --watch and --address.")
+    if details and (everyone or watch or moved):
+        raise click.UsageError("Give --details without --all, --watch and --address.")
     if watch:
         from meshpacs.cli.mesh_watch import watch_mesh
 
@@ -59,11 +74,12 @@ def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: H
     is_unwell = any(p["state"] == "unreachable" or p["finding"]["level"] != "fine" for p in entries)
     troubles = document.get("troubles", [])
     yield Answer(document, incomplete=is_unwell or bool(troubles or document.get("split")))
-    yield from overlay_lines(document) if everyone and entries else peer_lines(entries)
-    for problem in troubles:
-        if all(problem != peer["finding"] for peer in entries):
-            yield Line(problem["what"], "yellow")
-            yield f"  {problem['mend']}"
+    if everyone and entries:
+        yield from overlay_lines(document)
+    elif details and entries:
+        yield from detail_lines(entries, troubles)
+    else:
+        yield from peer_lines(entries, troubles)
     if entries and (health := document.get("health")):
         shown = [*troubles, *(peer["finding"] for peer in entries)]
         further = [problem for problem in health["own_troubles"] if problem not in shown]
@@ -71,14 +87,43 @@ def peers(moved: tuple[str, str] | None, *, watch: bool, everyone: bool, home: H
         yield from clinics_lines(health | {"own_troubles": further})
 
 
-def peer_lines(entries: list[Json]) -> Lines:
-    """Yield a line for each member, then their usual hours, their problems and the remedies."""
-    if not entries:
+def peer_lines(entries: list[Json], troubles: Sequence[Json] = ()) -> Lines:
+    """Yield a line for each member, those with a problem first, then problems and notices."""
+    if entries:
+        ordered = sorted(entries, key=lambda peer: peer["finding"]["level"] == "fine")
+        listing = _overview(ordered, is_brief=False)
+        yield listing if listing.fits(console().width) else _overview(ordered, is_brief=True)
+    else:
         yield "No other clinic yet. Make an invite for one with `meshpacs invite`."
-        return
-    listing = Table(
-        "Clinic", "Verdict", "Link", "Address", "Traffic", "Clock offset", right=("Clock offset",)
-    )
+    yield from _findings(entries, troubles, evident=(*SELF_EVIDENT, "away"))
+
+
+def _overview(entries: list[Json], *, is_brief: bool) -> Table:
+    """A row for each member. `is_brief` leaves more space for long names."""
+    listing = Table("Clinic", "Id", "Verdict", "Connection")
+    for peer in entries:
+        connection = _connection(peer, is_brief=is_brief)
+        listing.add_row(peer["name"], peer["node"][:8], text(*verdict_words(peer)), connection)
+    return listing
+
+
+def _connection(peer: Json, *, is_brief: bool) -> str:
+    """The state of the link with a member and its way, or when the member returns."""
+    state: str = peer["state"]
+    way = peer.get("connection")  # a node before 0.8.0 reports none
+    back_us = peer.get("expected_back_us") or peer["away_until_us"]
+    if back_us and peer["verdict"] in ("closed", "away"):
+        back = f"back {wording.coming_day(back_us)}"
+        return f"linked, {back}" if state == "linked" else back
+    if way is None:
+        return state
+    return f"{state}, {way if is_brief else labels('mesh')[f'connection_{way}']}"
+
+
+def detail_lines(entries: list[Json], troubles: Sequence[Json] = ()) -> Lines:
+    """Yield the figures of each member, then their usual hours, problems and notices."""
+    figures = "Traffic", "Clock offset"
+    listing = Table("Clinic", "Verdict", "Link", "Address", *figures, right=figures)
     for peer in entries:
         offset_us = peer["clock_offset_us"]
         is_linked = peer["state"] == "linked"
@@ -96,7 +141,7 @@ def peer_lines(entries: list[Json]) -> Lines:
         )
     yield listing
     yield from _usual_hours(entries)
-    yield from _findings(entries)
+    yield from _findings(entries, troubles)
 
 
 def _way(peer: Json) -> str:
@@ -124,23 +169,35 @@ def _usual_hours(entries: list[Json]) -> Lines:
     yield listing
 
 
-def _findings(entries: list[Json]) -> Lines:
-    shown = []  # several members can have one finding
+def _findings(
+    entries: list[Json], troubles: Sequence[Json], evident: Sequence[str] = SELF_EVIDENT
+) -> Lines:
+    """Yield the problems, then the notices, except those on members with an `evident` verdict."""
+    problems = []
+    notices = []
     for peer in entries:
+        name = peer["name"]
         finding = peer["finding"]
-        if peer["verdict"] not in ("online", "unknown", "closed") and finding not in shown:
-            shown.append(finding)
-            yield Line(finding["what"], "" if finding["level"] == "fine" else "yellow")
-            yield f"  {finding['mend']}"
-        if peer["last_error"] and peer["state"] not in ("unreachable", "suspended"):
-            yield Line(f"{peer['name']}: {peer['last_error']}", "yellow")
-            if peer["mend"]:
-                yield f"  {peer['mend']}"
+        if finding["level"] != "fine":
+            problems.append((finding["what"], finding["mend"]))
+        elif peer["verdict"] not in evident:
+            notices.append(finding)
         if dropped := peer["messages_dropped"]:
-            yield (
-                f"{peer['name']}: {plural(dropped, 'message')} dropped, because the connection is "
-                "slow."
-            )
+            what = f"{name}: {plural(dropped, 'message')} dropped, because the connection is slow."
+            notices.append({"what": what, "mend": ""})
+    problems += ((problem["what"], problem["mend"]) for problem in troubles)
+    problems += (
+        (f"{peer['name']}: {peer['last_error']}", peer["mend"])
+        for peer in entries
+        if peer["last_error"] and peer["state"] not in ("unreachable", "suspended")
+    )
+    if problems:
+        yield ""
+    for what, remedy in dict.fromkeys(problems):  # several members can have one finding
+        yield Line(what, "yellow")
+        if remedy:
+            yield f"  {remedy}"
+    yield from notice_lines(notices)
 
 
 def overlay_lines(view: Json) -> Lines:
@@ -176,4 +233,4 @@ def overlay_lines(view: Json) -> Lines:
         yield "  Such a link ends within a minute. If it returns, check the firewalls of both."
     if view["unlisted"]:
         yield texts["unlisted"].format(names=listed(view["unlisted"]))
-    yield from _findings(view["peers"])
+    yield from _findings(view["peers"], view.get("troubles", ()))

@@ -90,10 +90,10 @@ def _details(view: Json) -> Iterator[tuple[str, str]]:
     yield "mesh", f"{view['mesh_name']} ({view['mesh'][:8]})"
     yield "node", f"{view['node'][:8]}, {view['role']}{founder}"
     yield "members", f"{roster['members']} with this one; connected with {view['neighbours']}"
-    for verdict, words in labels("verdicts").items():
-        if names := [
-            member["name"] for member in view.get("members", ()) if member["verdict"] == verdict
-        ]:
+    verdicts = labels("verdicts")
+    members = view.get("members", ())
+    for words in dict.fromkeys(verdicts.values()):  # two verdicts read "online"
+        if names := [member["name"] for member in members if verdicts[member["verdict"]] == words]:
             yield "", f"{words}: {', '.join(names)}"
     for reach in view["reach"]:
         yield LISTENER_TITLES[reach["purpose"]], f"{reach['address']}: {reach['words']}"

@@ -18,7 +18,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.health.member_monitor import MemberMonitor
 from meshpacs.node.health.path_monitor import PathMonitor
 from meshpacs.node.health.path_probe import Direction, Path, PathProber
-from meshpacs.node.health.verdicts import blockage_cause, is_wrong_clock
+from meshpacs.node.health.verdicts import DIRECT_REMEDY, blockage_cause, is_wrong_clock
 from meshpacs.node.health.views import PingStepView, PingView, Route, Step, StepResult
 from meshpacs.node.membership.membership import Membership
 
@@ -73,8 +73,7 @@ class Pinger(Component):
         if view.connection is Connection.RELAYED and self._punches.has_just_failed(node):
             failure = phrase("Hole punching has failed: a router or firewall does not allow it.")
             # Without relays, it has an open port already, and the failed step has the remedy.
-            advice = phrase("One forwarded port at either clinic would make the connection direct.")
-            note = joined(failure, advice) if member.relays else failure
+            note = joined(failure, DIRECT_REMEDY) if member.relays else failure
             view = replace(view, notes=(*view.notes, note))
         if had_lost and view.failed is None:
             doubt = phrase(
@@ -211,7 +210,8 @@ def _dial_failure(result: DialResult, source: str, target: str, address: str) ->
                 Health.DEGRADED,
                 "{source} gets no answer from {target} at {address}.",
                 "Check that the host of {target} is on, that its router forwards TCP port {port}, "
-                "and that the firewalls of both allow it.",
+                "and that the firewalls of both allow it. Some internet connections cannot have a "
+                "forwarded port, and need a relay.",
             ).format(source=source, target=target, address=address, port=port)
         case DialResult.REFUSED:
             return Problem(

@@ -491,7 +491,10 @@ class StatusReporter(Component):
             remedy = phrase("Set mesh.listen to 0.0.0.0:7117 in config.toml and start again.")
         else:
             known = reached.dialled is False
-            remedy = phrase("Open its mesh port in the firewall, and let the router forward it.")
+            remedy = phrase(
+                "Open its mesh port in the firewall, and let the router forward it, which some "
+                "internet connections do not allow."
+            )
         if known:
             yield Problem(
                 Health.DEGRADED,

@@ -6,7 +6,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.members import Member
 from meshpacs.common.phrases import joined, phrase
-from meshpacs.common.problems import Health, Problem
+from meshpacs.common.problems import NO_ACTION, Health, Problem
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import Condition
 from meshpacs.mesh.replication import presence
@@ -25,6 +25,12 @@ ABSENT = (Condition.SILENT, Condition.STOPPED)
 
 CLOCK_OFFSET_US = 60 * SECOND
 """The offset at which a clock counts as wrong."""
+
+DIRECT_REMEDY = phrase(
+    "One forwarded port at either clinic would make the connection direct, but some internet "
+    "connections cannot have one. IPv6 at both clinics and the relay also allows a direct "
+    "connection."
+)
 
 
 class Blockage(Frozen):
@@ -166,10 +172,9 @@ def _called(
 ) -> Problem:
     """The finding of a member that is online, but is called instead of dialled."""
     name = member.name
-    no_action = phrase("No action is needed.")
     if is_relayed_here:
         return Problem(
-            Health.FINE, "{name} cannot be dialled, so this node is its relay.", no_action
+            Health.FINE, "{name} cannot be dialled, so this node is its relay.", NO_ACTION
         ).format(name=name)
     if not member.relays:
         return Problem(
@@ -181,16 +186,16 @@ def _called(
         return Problem(
             Health.FINE,
             "{name} is behind a relay: it is reached through {relays}.",
-            "One forwarded port at either clinic would make the connection direct.",
+            DIRECT_REMEDY,
         ).format(name=name, relays=relays)
     if connection is Connection.PUNCHED:
         return Problem(
-            Health.FINE, "{name} is reached straight through both routers.", no_action
+            Health.FINE, "{name} is reached straight through both routers.", NO_ACTION
         ).format(name=name)
     return Problem(
         Health.FINE,
         "{name} cannot be dialled from here, so it is called through {relays}.",
-        no_action,
+        NO_ACTION,
     ).format(name=name, relays=relays)
 
 

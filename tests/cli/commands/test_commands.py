@@ -307,14 +307,14 @@ def test_health_shows_problems_first_and_exits_by_their_level(node: Served) -> N
     result = node.run("health")
     assert result.return_value == 1
     assert [line.strip() for line in result.stdout.splitlines()] == [
-        "Nord is degraded", "3 studies exist only here.", "Ask Süd.", "Süd is away.",
+        "Nord is degraded", "3 studies exist only here.", "Ask Süd.", "", "Notices", "Süd is away.",
     ]  # fmt: skip
     document = json.loads(node.run("health", "--json").stdout)
     assert (document["level"], document["notes"][0]["level"]) == ("degraded", "fine")
 
 
 def test_peers_shows_the_last_error_and_what_to_do_about_it(node: Served) -> None:
-    result = node.run("peers")
+    result = node.run("peers", "--details")
     assert result.return_value == 1
     for words in (
         "unreachable", "192.0.2.7:7117", "1.5 kB", "-1.2 s", "connection refused", "Is it up?",
@@ -646,7 +646,7 @@ def test_peers_shows_problems_only_of_members_that_have_some(
         clock_offset_us=None,
         round_trip_us=1500,
     )
-    print_lines(*peers.peer_lines([to_json(fine), to_json(replace(PEER, mend=""))]))
+    print_lines(*peers.detail_lines([to_json(fine), to_json(replace(PEER, mend=""))]))
     out = capsys.readouterr().out
     assert "1.5 ms" in out
     assert out.count("connection refused") == 1
@@ -655,7 +655,7 @@ def test_peers_shows_problems_only_of_members_that_have_some(
 def test_peers_shows_who_is_away(capsys: pytest.CaptureFixture[str]) -> None:
     member = Member(PEER.node, PEER.name, PEER.role, away_until_s=1_799_323_200)
     verdict, finding = judge(member, Observation(None), 0)
-    print_lines(*peers.peer_lines([to_json(replace(PEER, verdict=verdict, finding=finding))]))
+    print_lines(*peers.detail_lines([to_json(replace(PEER, verdict=verdict, finding=finding))]))
     assert "Süd is away until Thursday, 2027-01-07." in capsys.readouterr().out
 
 

@@ -8,7 +8,7 @@ import trio
 
 from meshpacs.admin_client import wording
 from meshpacs.archive.archive import Archive
-from meshpacs.cli.commands.peers import peer_lines
+from meshpacs.cli.commands.peers import detail_lines, peer_lines
 from meshpacs.cli.commands.status import problem_lines
 from meshpacs.common.disk import DiskFull, DiskReadOnly
 from meshpacs.common.ids import SECOND
@@ -49,8 +49,10 @@ async def _assert_all_agree(browser, verdict, level):
     assert words in next(peer_lines([to_json(peer)])).fitted(120).plain
     assert bool(peer.expected_back_us) == (verdict in (Verdict.CLOSED, Verdict.AWAY))
     if verdict is Verdict.CLOSED:
-        hours = [*peer_lines([to_json(peer)])][2].fitted(120).plain
+        hours = [*detail_lines([to_json(peer)])][2].fitted(120).plain
         assert peer.usual_hours[0] in hours
+        line = next(peer_lines([to_json(peer)])).fitted(80).plain
+        assert f"back {wording.coming_day(peer.expected_back_us)}" in line
         assert wording.clock(peer.expected_back_us) in hours
         assert peer.finding.mend.startswith("It is expected back by ")
         page = (await browser.get(f"/mesh?clinic={peer.node.hex()}")).body.decode()

@@ -3,7 +3,7 @@
 from meshpacs.common.ids import NodeId
 from meshpacs.common.members import Role
 from meshpacs.common.phrases import joined
-from meshpacs.common.problems import Health
+from meshpacs.common.problems import NO_ACTION, Health
 from meshpacs.common.structs import Frozen
 from meshpacs.node.health.history_views import MemberHistoryView
 from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
@@ -82,7 +82,7 @@ def other_clinic(
 ) -> Clinic:
     """Describe another member, in words that need no knowledge of networks."""
     words = verdict = texts(f"verdicts.{peer.verdict}")
-    if peer.since_us and peer.verdict not in (Verdict.AWAY, Verdict.RELAYED, Verdict.TOO_OLD):
+    if peer.since_us and peer.verdict not in (Verdict.AWAY, Verdict.TOO_OLD):
         words = texts("mesh.since", verdict=verdict, time=texts.moment(peer.since_us))
     is_off = peer.state in (PeerState.UNREACHABLE, PeerState.SUSPENDED)
     if peer.finding.level is not Health.FINE:
@@ -109,9 +109,10 @@ def other_clinic(
         ]
         if member.online:
             facts.append((texts("mesh.space"), texts.size(free)))
+    is_online = peer.verdict in (Verdict.ONLINE, Verdict.RELAYED)
     return Clinic(
         peer.node, peer.name, state, words, tuple(facts), rates, peer.relays,
-        "" if peer.verdict is Verdict.ONLINE else verdict, _note(peer), peer.usual_hours,
+        "" if is_online else verdict, _note(peer), peer.usual_hours,
         is_relay=peer.role is Role.RELAY, connection=peer.connection or "",
     )  # fmt: skip
 
@@ -119,6 +120,10 @@ def other_clinic(
 def _note(peer: PeerView) -> str:
     """The part of a finding that neither the verdict nor the list of problems already shows."""
     finding = peer.finding
-    if peer.verdict is Verdict.ONLINE or finding.level is not Health.FINE:
+    if (
+        peer.verdict is Verdict.ONLINE
+        or finding.level is not Health.FINE
+        or finding.mend == NO_ACTION
+    ):
         return ""
     return finding.mend if peer.verdict is Verdict.CLOSED else joined(finding.what, finding.mend)
