@@ -71,8 +71,8 @@ RELAY_SETTINGS = {"relay_connections": 128, "relay_limits": ("unlimited",)}
 
 ELSEWHERE = (
     "The invite has private addresses, which can be reached only from one local network. For "
-    "clinics elsewhere a router must forward the port, or the mesh needs a relay. Then ask for a "
-    "new invite."
+    "clinics elsewhere a router must forward the port, which some internet connections do not "
+    "allow, or the mesh needs a relay. Then ask for a new invite."
 )
 
 
