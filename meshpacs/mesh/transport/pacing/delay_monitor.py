@@ -54,14 +54,14 @@ class Direction:
         self.bucket = TokenBucket(lambda: self.control.bytes_s)
         self._sampled_s = -math.inf
         self._speeds: deque[float] = deque(maxlen=SHOWN_SAMPLES)
-        """The speeds in use at the last samples."""
+        """The speeds in use at the last samples before which copies had to wait."""
 
     @property
     def limit_bytes_s(self) -> float | None:
         """The speed that copies reach, if the delay is what limits them now; otherwise None."""
         is_limiting = trio.current_time() < self.bucket.paused_until_s + RECENT_S
         has_found_queue = self.control.capacity_bytes_s > 0
-        return fmean(self._speeds) if is_limiting and has_found_queue else None
+        return fmean(self._speeds) if is_limiting and has_found_queue and self._speeds else None
 
     @property
     def is_ramping_up(self) -> bool:
@@ -86,7 +86,8 @@ class Direction:
         )
         self._sampled_s = sample.at_s
         self.control.adjust(sample)
-        self._speeds.append(self.control.used_bytes_s)
+        if sample.has_waited:
+            self._speeds.append(self.control.used_bytes_s)
 
 
 class _UsualDelay:

@@ -123,6 +123,16 @@ async def test_a_download_keeps_its_queue_short_and_leaves_the_upload_alone(auto
         assert clinic.delays.upload.control.bytes_s == START_BYTES_S
 
 
+async def test_the_shown_speed_leaves_out_the_time_without_copies(autojump_clock):
+    async with clinic_with(b"a") as clinic:
+        clinic.nursery.start_soon(clinic.receive, b"a")
+        for seconds in (20, 1):
+            await trio.sleep(15)
+            with trio.move_on_after(seconds):
+                await clinic.send(b"a")
+        assert clinic.delays.upload.limit_bytes_s == pytest.approx(BYTES_S, rel=0.2)
+
+
 async def test_a_lower_limit_holds_and_the_delay_is_not_said_to_limit(autojump_clock):
     async with clinic_with(b"a", limit=BYTES_S / 4) as clinic:
         clinic.nursery.start_soon(clinic.send, b"a")
