@@ -115,7 +115,7 @@ def _connection(peer: Json, *, is_brief: bool) -> str:
     if back_us and peer["verdict"] in ("closed", "away"):
         back = f"back {wording.coming_day(back_us)}"
         return f"linked, {back}" if state == "linked" else back
-    if way is None:
+    if way is None or state == "dialling":
         return state
     return f"{state}, {way if is_brief else labels('mesh')[f'connection_{way}']}"
 

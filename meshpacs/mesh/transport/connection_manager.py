@@ -524,7 +524,9 @@ class ConnectionManager:
         meter.messages_in += counts.messages_in
         meter.messages_out += counts.messages_out
         self.meters.counters.ended(managed.link)
-        if managed.link.purpose not in (LinkPurpose.CONTROL, LinkPurpose.DIRECT):  # see `_read`
+        is_read_here = managed.link.purpose in (LinkPurpose.CONTROL, LinkPurpose.DIRECT)
+        # A link that ends because its peer has fallen silent is no sign of life.
+        if not is_read_here and counts.last_heard_s > meter.unreached_s:
             meter.seen(self.meters.wall())
         managed.removed.set()
         await managed.link.aclose()

@@ -184,19 +184,25 @@ class _NameDial(Component):
                 self._address, self._greet, host=host, punch_version=self._punch_version
             )
         except MeshError as error:
-            if host in self._answered:
-                self._answered.remove(host)
             self._errors[host] = error
             self._has_failed.set()
             raise
 
     async def _greet(self, stream: trio.SocketStream, address: str) -> Link:
-        """Perform the handshake, and remember the IP address if it succeeds."""
+        """Perform the handshake. Remember the IP address if it succeeds, and forget it if not.
+
+        An address that only refuses connections is kept, because its member may be restarting.
+        """
         self._is_connected = True
         reached = peer_address(stream)
-        link = await self._handshake(stream, address)
-        if is_address(reached):
-            ip, _ = parse_address(reached)
+        ip = parse_address(reached)[0] if is_address(reached) else ""
+        try:
+            link = await self._handshake(stream, address)
+        except MeshError:
+            if ip in self._answered:
+                self._answered.remove(ip)
+            raise
+        if ip:
             others = [other for other in self._answered if ip_version(other) != ip_version(ip)]
             self._answered[:] = [ip, *others]
         return link

@@ -541,7 +541,8 @@ class MemberMonitor(Component):
                 record.is_witnessed = True
                 is_silent = await self._ask(node, AskCondition()) is NoAnswer.SILENT
             record.is_unconnected = is_silent and is_heard
-            record.is_witnessed = record.is_unconnected or node in self._connector.through
+            is_called_through = not is_silent and node in self._connector.through
+            record.is_witnessed = record.is_unconnected or is_called_through
             if not is_silent and record.fault is None and record.told is Condition.FINE:
                 self._contradict_fault(node, record)
         finally:

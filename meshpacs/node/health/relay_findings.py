@@ -89,6 +89,13 @@ def _remedy(relay: PeerView, error: MeshError | None) -> str:
             "and firewall allow outgoing connections to {addresses}.",
             addresses=", ".join(relay.addresses) or relay.name,
         )
+    if relay.role is not Role.RELAY and relay.verdict is Verdict.SILENT:
+        moved = phrase(
+            "If that clinic has a new public address, `meshpacs peers --address {name!r} "
+            "HOST:PORT` sets it.",
+            name=relay.name,
+        )
+        return joined(first, moved)
     return joined(first, phrase("To replace a lost relay, see `meshpacs help connect-clinics`."))
 
 

@@ -485,6 +485,11 @@ class StatusReporter(Component):
         others = (member for node, member in members.items() if node != self._context.node)
         if any(member.role is Role.RELAY and member.relaying for member in others):
             return  # that relay is used in a moment, or its own finding says why not
+        own = members.get(self._context.node)
+        if own is not None and any(
+            peer.node in own.relays and peer.state is PeerState.UNREACHABLE for peer in peers
+        ):
+            return  # a clinic that relays for this node is off, and has a finding of its own
         if only_loopback(self._membership.advertised):
             elsewhere = any(not only_loopback(peer.addresses) for peer in linked)
             known = elsewhere and self._context.clock.now() > RELAYS_FOUND_US

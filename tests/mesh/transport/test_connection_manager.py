@@ -414,6 +414,18 @@ async def test_the_bandwidth_of_a_member_is_kept_for_its_next_link(setup: Setup)
     assert (await bandwidth(ANNA, "[::1]:7117")).bytes_s > 10**9
 
 
+@pytest.mark.parametrize(("heard_s", "is_unreached"), [(1, True), (3, False)])
+async def test_a_links_end_is_a_sign_of_life_only_if_it_was_heard_after_a_failure(
+    setup: Setup, heard_s, is_unreached
+) -> None:
+    setup.answers[ANNA] = link = FakeLink(ANNA, LinkPurpose.RELAY, outbound=True)
+    meter = setup.manager.meters.of(ANNA)
+    async with setup.manager.relay(ANNA):
+        link.meter.last_heard_s = heard_s
+        meter.unreached(2)
+    assert meter.is_unreached == is_unreached
+
+
 async def test_links_for_copies_are_paced(setup: Setup) -> None:
     setup.answers[ANNA] = link = FakeLink(ANNA, LinkPurpose.COPIES, outbound=True)
     async with setup.manager.copies(ANNA):

@@ -35,6 +35,8 @@ class Internet:
             if not self.resolved:
                 raise OSError("Temporary failure in name resolution")
             host = min(self.resolved, key=lambda ip: (":" in ip) != (version == 6))
+        if self.hosts.get(host) == "refuses":
+            raise ConnectionRefusedError
         if self.hosts.get(host) == "drops":
             await trio.sleep_forever()
         return SimpleNamespace(host=host, aclose=trio.lowlevel.checkpoint)
@@ -99,6 +101,18 @@ async def test_a_failing_ip_address_is_forgotten_and_the_names_error_counts(
         with pytest.raises(Unavailable, match="name resolution"):
             await internet.dial()
         assert internet.dialled == dialled
+
+
+async def test_a_member_that_restarts_is_found_again_without_the_name_server(
+    internet, autojump_clock
+):
+    await internet.dial()
+    internet.resolved = []
+    internet.hosts[OLD] = "refuses"
+    with pytest.raises(Unavailable):
+        await internet.dial()
+    internet.hosts.clear()
+    assert await internet.dial() == (OLD, 0.1)
 
 
 async def test_a_punch_gets_its_version_of_ip_and_both_are_remembered(internet, autojump_clock):

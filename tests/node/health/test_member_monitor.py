@@ -190,3 +190,20 @@ async def test_a_member_behind_a_full_relay_is_judged_all_the_same(tmp_path):
         await has_verdict(west, "Ost", Verdict.RELAYED)
         await east.stop()
         await has_verdict(west, "Ost", Verdict.STOPPED, absent=True)
+
+
+async def test_an_earlier_call_through_a_third_member_does_not_hide_a_silence(chain):
+    a, b, _, d = chain
+    monitor = a.service.monitor
+    silent = d.context.node
+    await cut_power(d)
+    await has_verdict(a, "D", Verdict.SILENT, absent=True)
+    monitor._connector.through[silent] = b.context.node
+
+    async def hang(*_call):
+        await trio.sleep_forever()
+
+    a.context.connections._dial_link = hang
+    await monitor._start_check(silent).wait()
+    (peer,) = (peer for peer in await a.service.status.peers() if peer.name == "D")
+    assert peer.verdict is Verdict.SILENT
