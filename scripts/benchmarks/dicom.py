@@ -40,7 +40,7 @@ from testbed.dicom_clients import (
 )
 from testbed.grown_mesh import NAMES, NORTH, SOUTH
 from testbed.internet import address_of
-from testbed.namespaces import entered
+from testbed.namespaces import Clinic, entered
 from testbed.nodes import NotHere
 from testbed.orthanc import tuned_orthanc
 from testbed.series import Series
@@ -77,8 +77,12 @@ class Server:
     title: str
     port: int
     pid: int
-    members: Sequence[int] = ()
-    """The processes of the other nodes of its mesh."""
+    members: Sequence[Clinic] = ()
+    """The other nodes of its mesh."""
+
+    def pids(self) -> set[int]:
+        """Its process and those of its members, which a measurement may have restarted."""
+        return {self.pid, *(member.pid for member in self.members)}
 
     def store(self, folders: Sequence[Path]) -> None:
         """Send it each folder on an association of its own."""
@@ -104,7 +108,7 @@ def bench(practice: Practice) -> list[Figure]:
         for each in practice.nodes.values():
             each.run("dicom", "ae", "add", RECEIVER, f"127.0.0.1:{port}")
         node, lone = practice.nodes.values()
-        members = [each.pid for each in practice.mesh.clinics.values() if each is not node]
+        members = [each for each in practice.mesh.clinics.values() if each is not node]
         servers = (
             Server(NODE, "MESHPACS", node.dicom_port, node.pid, members),
             Server(LONE, "MESHPACS", lone.dicom_port, lone.pid),
@@ -176,12 +180,12 @@ class Transfers:
         """Each round has new instances. The bare archive writes into the folder `disk`."""
         comparison = self._comparison(row, self._stored)
         associations = ASSOCIATIONS if row == STORE_PARALLEL else 1
-        pids = {pid for server in self._servers for pid in (server.pid, *server.members)}
+        pids = {pid for server in self._servers for pid in server.pids()}
         for number in range(self._context.rounds + 1):
             with self._new_studies(associations) as folders:
                 for server in in_turn(self._servers, number):
                     settle_system(self._stored)
-                    others = pids - {server.pid, *server.members}
+                    others = pids - server.pids()
                     with paused(*others), comparison.measure(server.name, server.pid):
                         server.store(folders)
                 files = [path for folder in folders for path in folder.iterdir()]
@@ -228,6 +232,7 @@ class Transfers:
         """
         practice, mesh = self._practice, self._practice.mesh
         sample = practice.add(self._series, self._usual.count, owner=SOUTH)
+        practice.wait_copied()  # also in a quick run, which would have no slow holder yet
         practice.settle()
         node, rounds = self._servers[0], range(self._context.rounds + 1)
         comparison = self._comparison(REMOTE, sample.count)

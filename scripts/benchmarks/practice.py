@@ -122,12 +122,13 @@ class Practice:
         if self.context.quick:
             return
         self.context.say("waiting for copies and background work")
-        self._wait_copied()
+        self.wait_copied()
         sleep(PREPARED_S)
         wait_idle(self.lone.pid)
         self.mesh.wait_idle()
 
-    def _wait_copied(self) -> None:
+    def wait_copied(self) -> None:
+        """Wait until the added studies have copies."""
         while self._uncopied:
             self.mesh.wait_copied(*self._uncopied.pop())
 
@@ -139,7 +140,7 @@ class Practice:
         `first_image_s` retrieves the study from the node with this name. Each round has a new
         failure, because a node does not wait for a member that it knows to be absent.
         """
-        self._wait_copied()
+        self.wait_copied()
         holder, *_ = self.mesh.holders(NORTH, study)
         for name in self.nodes:
             first_image_s(name)
