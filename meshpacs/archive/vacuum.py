@@ -8,7 +8,7 @@ interrupts it. SQLite cannot interrupt the last phase, in which it copies the ne
 import shutil
 import sqlite3
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -19,6 +19,9 @@ BUSY_S = 0.2
 
 INTERRUPT_S = 0.01
 """Seconds between two interrupts. SQLite ignores one that comes just before a statement."""
+
+WAIT_S_PER_GB = 10.0
+"""Seconds of the last phase for each GB of the file. It took up to 3 s for 300 MB."""
 
 _changed = threading.Condition()
 _writers: list[Path] = []
@@ -52,12 +55,32 @@ def is_running(path: Path) -> bool:
     return path in _running
 
 
+def expected_wait_s(path: Path) -> float:
+    """How long a writer waits that arrives when the last phase of a rewrite begins."""
+    return path.stat().st_size / 1e9 * WAIT_S_PER_GB
+
+
 def rewrite(path: Path) -> bool:
-    """Rewrite a database and empty its log; False if it was busy, or its disk lacks the space.
+    """Rewrite a database; False if it was busy, or its disk lacks the space.
+
+    The new pages may be only in its log, and the old ones in the file, until `empty_log` succeeds.
 
     Raises:
         MeshError: the disk is failing.
     """
+    return _run_until_interrupted(path, lambda con: _rewrite(con, path))
+
+
+def empty_log(path: Path) -> bool:
+    """Move the log of a database into its file; False if it was busy.
+
+    Raises:
+        MeshError: the disk is failing.
+    """
+    return _run_until_interrupted(path, _empty_log)
+
+
+def _run_until_interrupted(path: Path, work: Callable[[sqlite3.Connection], bool]) -> bool:
     uri = sqlite_uri(path, "mode=rw")
     try:
         with closing(sqlite3.connect(uri, timeout=BUSY_S, isolation_level=None, uri=True)) as con:
@@ -66,7 +89,9 @@ def rewrite(path: Path) -> bool:
                     return False
                 _running[path] = con
             try:
-                return _rewrite(con, path)
+                con.execute(FULL_FLUSH)
+                con.execute("PRAGMA synchronous = FULL")
+                return work(con)
             finally:
                 with _changed:
                     del _running[path]
@@ -79,17 +104,14 @@ def rewrite(path: Path) -> bool:
 
 
 def _rewrite(con: sqlite3.Connection, path: Path) -> bool:
-    con.execute(FULL_FLUSH)
-    con.executescript(
-        "PRAGMA synchronous = FULL; PRAGMA secure_delete = ON; PRAGMA temp_store = FILE"
-    )
+    con.executescript("PRAGMA secure_delete = ON; PRAGMA temp_store = FILE")
     if not _empty_log(con):  # during a long read, such as a backup, each attempt would grow the log
         return False
     if shutil.disk_usage(path.parent).free < 2 * path.stat().st_size:  # temporary file and log
         return False
     with _temporary_files_in(path.parent):
         con.execute("VACUUM")
-    return _empty_log(con)
+    return True
 
 
 def _empty_log(con: sqlite3.Connection) -> bool:

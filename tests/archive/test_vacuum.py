@@ -4,7 +4,7 @@ import shutil
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -77,6 +77,22 @@ def test_no_rewrite_begins_during_a_write_or_a_long_read(index):
     with index.reading() as con:
         con.execute("SELECT * FROM studies").fetchall()
         assert not vacuum.rewrite(index.path)
+
+
+def test_a_rewrite_is_done_although_a_read_keeps_its_pages_in_the_log(index, monkeypatch):
+    log = index.path.with_name(f"{index.path.name}-wal")
+    with ExitStack() as reads:
+
+        def begin_read(_folder):
+            reads.enter_context(index.reading()).execute("SELECT * FROM studies").fetchall()
+            return nullcontext()
+
+        monkeypatch.setattr(vacuum, "_temporary_files_in", begin_read)
+        assert vacuum.rewrite(index.path)
+        assert not vacuum.empty_log(index.path)
+    assert log.stat().st_size
+    assert vacuum.empty_log(index.path)
+    assert not log.stat().st_size
 
 
 def test_a_rewrite_needs_twice_the_size_of_the_file(index, monkeypatch):

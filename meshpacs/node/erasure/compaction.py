@@ -1,6 +1,6 @@
 """`Compaction`: rewrites the databases after erasures, so that no erased name stays in them."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from math import inf
 from pathlib import Path
 
@@ -8,6 +8,7 @@ import trio
 
 from meshpacs.archive import vacuum
 from meshpacs.common.home_layout import FOLLOWS, HOME_FILES
+from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
@@ -21,6 +22,12 @@ LOOK_S = 3600.0
 
 OVERDUE_S = 7 * DAY_S
 """Seconds without success after which `health` has a notice."""
+
+TOLERABLE_WAIT_S = 5.0
+"""A compaction that may stop stores and retrievals for longer begins only in a lull."""
+
+LULL_S = 600.0
+"""Seconds without a store or retrieval that make a lull."""
 
 
 class CompactionTimes(Frozen):
@@ -40,7 +47,15 @@ class Compaction(Component):
         self._file = JsonFile(self._context.home.compaction, CompactionTimes)
         self._saving = trio.Lock()
         self._requests = 0
+        self._rewritten = {*self._file.now.compacted_s}
+        """The names of the databases whose new pages may still be in their logs."""
+        self._retrieved_s = self._context.clock.wall_s()
+        """The start counts as a retrieval, because earlier ones are not known."""
+        self._context.events.opened.add(self._note_retrieval)
         self.worker = Worker("compaction", self._compact_due, LOOK_S, retry_s=(2.0, LOOK_S))
+
+    async def _note_retrieval(self, _study_uid: str) -> None:
+        self._retrieved_s = self._context.clock.wall_s()
 
     async def request(self) -> None:
         """Note durably that an erasure has become final. This does not wake the worker."""
@@ -81,27 +96,59 @@ class Compaction(Component):
 
     async def _compact_due(self) -> object:
         unfinished = set()
+        delays_s = []
         for path in await trio.to_thread.run_sync(self._waiting, abandon_on_cancel=True):
             age_s = self._context.clock.wall_s() - self._file.now.compacted_s.get(path.name, -inf)
             if 0 <= age_s < DAY_S:
+                continue
+            await self._context.wait_for_others(inf)
+            if delay_s := await self._context.executor.read(self._delay_s, path):
+                delays_s.append(delay_s)
                 continue
             unfinished.add(path)
             with logged("database_not_compacted", file=path.name):
                 if await self._compact(path):
                     unfinished.remove(path)
-        return RETRY if unfinished else None
+        await self._empty_logs()
+        if delays_s:
+            return min(delays_s)
+        return RETRY if unfinished or self._rewritten else None
 
-    async def _compact(self, path: Path) -> bool:
-        await self._context.wait_for_others(inf)
-        requests = self._requests
+    def _delay_s(self, path: Path) -> float:
+        """Seconds until the lull that a large database needs; 0 to begin. For a worker thread."""
+        if vacuum.expected_wait_s(path) <= TOLERABLE_WAIT_S:
+            return 0
+        now_s = self._context.clock.wall_s()
+        stored_s = self._context.archive.last_received_us() / SECOND
+        # A time in the future is from a clock that was wrong.
+        uses_s = [at_s for at_s in (stored_s, self._retrieved_s) if at_s <= now_s]
+        return max(max(uses_s, default=-inf) + LULL_S - now_s, 0)
+
+    async def _empty_logs(self) -> None:
+        """Replace the old pages of the rewritten databases, without rewriting them again."""
+        if not self._rewritten:
+            return
+        paths = await trio.to_thread.run_sync(self._databases, abandon_on_cancel=True)
+        self._rewritten &= {path.name for path in paths}
+        for path in paths:
+            with logged("database_not_compacted", file=path.name):
+                if path.name in self._rewritten and await self._run(vacuum.empty_log, path):
+                    self._rewritten.remove(path.name)
+
+    async def _run(self, work: Callable[[Path], bool], path: Path) -> bool:
+        """Run a function of `vacuum` in the executor, so that other background work waits."""
         try:
-            # It runs in the executor, so that other background work waits for it.
-            if not await self._context.executor.read(vacuum.rewrite, path):
-                return False
+            return await self._context.executor.read(work, path)
         except trio.Cancelled:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(vacuum.interrupt, path)
             raise
+
+    async def _compact(self, path: Path) -> bool:
+        requests = self._requests
+        if not await self._run(vacuum.rewrite, path):
+            return False
+        self._rewritten.add(path.name)
         async with self._saving:
             times = self._file.now
             now_s = self._context.clock.wall_s()

@@ -4,12 +4,15 @@ import sqlite3
 from contextlib import closing
 from unittest import mock
 
+import pytest
+import trio
+
 from meshpacs.archive import vacuum
 from meshpacs.node.core.checks import Report
 from meshpacs.node.erasure import compaction
 from tests.node.erasure.erasing_nodes import pass_a_week
 from tests.node.erasure.test_erasures import FILES, erase
-from tests.node.whole_nodes import local_mesh
+from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import until
 
 
@@ -72,3 +75,51 @@ async def test_compaction_is_daily_at_most_and_reported_when_overdue(tmp_path, m
         monkeypatch.setattr(compaction, "DAY_S", 0)
         await part.worker.catch_up()
         rewrite.assert_any_call(nord.context.home.index)
+
+
+async def test_only_the_checkpoint_is_repeated_after_a_finished_rewrite(tmp_path, monkeypatch):
+    rewrite, empty_log = mock.Mock(return_value=True), mock.Mock(return_value=False)
+    monkeypatch.setattr(vacuum, "rewrite", rewrite)
+    monkeypatch.setattr(vacuum, "empty_log", empty_log)
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        of_index = mock.call(nord.context.home.index)
+        part = nord.service.erasures.erased_copies.compaction
+        await part.request()
+        part.worker.wake()
+        await until(lambda: empty_log.mock_calls.count(of_index) > 1)
+
+        await nord.stop()
+        empty_log.reset_mock()
+        empty_log.return_value = True
+        await nord.start()
+        for _ in range(2):
+            await nord.service.erasures.erased_copies.compaction.worker.catch_up()
+        assert empty_log.mock_calls.count(of_index) == 1
+        assert rewrite.mock_calls.count(of_index) == 1
+
+
+@pytest.mark.parametrize("use", ["start", "store", "retrieval"])
+async def test_a_large_database_is_compacted_only_in_a_lull(tmp_path, monkeypatch, use):
+    rewrite = mock.Mock(return_value=True)
+    monkeypatch.setattr(vacuum, "rewrite", rewrite)
+    monkeypatch.setattr(compaction, "LULL_S", 20.0)
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        index = nord.context.home.index
+        monkeypatch.setattr(vacuum, "expected_wait_s", lambda _: 5.1)
+        await nord.take_in(tmp_path / "first", {"a.dcm": study(1)})
+        part = nord.service.erasures.erased_copies.compaction
+        await part.request()
+        await part.worker.catch_up()
+
+        if use != "start":
+            await trio.sleep(15)
+        if use == "store":
+            await nord.take_in(tmp_path / "second", {"b.dcm": study(2)})
+        elif use == "retrieval":
+            await nord.fetch(*uids(await nord.find()))
+        await trio.sleep(15)
+        assert mock.call(index) not in rewrite.mock_calls
+        await trio.sleep(10)
+        rewrite.assert_any_call(index)
