@@ -24,6 +24,15 @@ def studies_with_shared_id(con: sqlite3.Connection, first: date, last: date) -> 
     return [unpack(record) for (record,) in rows]
 
 
+def copies_with_versions(con: sqlite3.Connection) -> list[str]:
+    """The UIDs of the studies in which a fetched instance has an inactive version."""
+    rows = con.execute(
+        "SELECT DISTINCT study_uid FROM conflicts CROSS JOIN instances USING (sop_uid)"
+        " CROSS JOIN series USING (series) CROSS JOIN studies USING (study) WHERE NOT instances.own"
+    )
+    return [uid for (uid,) in rows]
+
+
 def studies_in_conflict(con: sqlite3.Connection) -> list[str]:
     """The UIDs of the studies with duplicate instances of which nobody has chosen a version."""
     rows = con.execute(

@@ -419,7 +419,9 @@ class Prefetcher(Component):
         act_for(ActingUser(PREFETCH))  # holders of any version audit this name
         try:
             dial = self._links.dial
-            done = await self._fetcher.copy(uid, holders, dial, reserve, compares_speeds=True)
+            done = await self._fetcher.copy(
+                uid, holders, dial, reserve, compares_speeds=True, all_versions=False
+            )
             holders = [*done.from_members] or holders
             is_complete = not done.partial
         finally:

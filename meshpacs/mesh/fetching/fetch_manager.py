@@ -201,6 +201,7 @@ class FetchManager:
         window_bytes: int = COPY_WINDOW_BYTES,
         *,
         compares_speeds: bool = False,
+        all_versions: bool = True,
     ) -> FetchDone:
         """Fetch a study for replication, at the lowest priority (PROTOCOL 9.4).
 
@@ -220,6 +221,7 @@ class FetchManager:
                 fetch.on_size = on_size
                 fetch.window_bytes = window_bytes
                 fetch.compares_speeds = compares_speeds
+                fetch.all_versions = all_versions
                 await fetch.ended.wait()
                 if not fetch.scope.cancel_called:
                     return await FetchHandle(fetch).end()

@@ -9,6 +9,7 @@ from meshpacs.features.forwarding.views import StudyView
 from meshpacs.features.practice_software import waiting
 from meshpacs.features.practice_software.model.results import ResultState, ResultView
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.corrections.disputed_studies import Dispute
 from meshpacs.node.rejections.rejections import RejectionView
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
 from meshpacs.web.page.settings.modalities import count_unapproved
@@ -29,6 +30,7 @@ class Items(Frozen, kw_only=True):
     """Everything that waits for one role. The fields with defaults are for administrators."""
 
     mixed: Sequence[str]
+    disputes: Sequence[Dispute]
     doubts: Sequence[Doubt]
     proposals: Sequence[Proposal]
     refused: Sequence[RefusedMessage]
@@ -44,8 +46,8 @@ class Items(Frozen, kw_only=True):
     @property
     def count(self) -> int:
         listed = (
-            self.mixed, self.doubts, self.proposals, self.refused, self.results, self.conflicts,
-            self.rejections, self.forwarding, self.problems,
+            self.mixed, self.disputes, self.doubts, self.proposals, self.refused, self.results,
+            self.conflicts, self.rejections, self.forwarding, self.problems,
         )  # fmt: skip
         return sum(map(len, listed)) + sum(self.in_other_views.values())
 
@@ -57,6 +59,7 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
     practice = await waiting.waiting(node, node.practice_software.hl7_senders)
     items = Items(
         mixed=await read(archive.split_studies.with_two_patients, node.patients.links.decision),
+        disputes=await node.corrections.disputes(),
         doubts=await read(lambda: [*doubtful_patients(node)]),
         proposals=practice.proposals,
         refused=practice.refused,
@@ -89,7 +92,8 @@ def _waiting_problems(node: WholeNode) -> list[Problem]:
     """The `WAITING_KINDS` in the last health report, except those that have their own rows."""
     if (latest := node.health.latest) is None:
         return []
-    listed = {problem.identity for problem in node.rejections.problems()}
+    with_rows = (*node.rejections.problems(), *node.corrections.disputed.problems())
+    listed = {problem.identity for problem in with_rows}
     return [
         problem
         for problem in latest.troubles

@@ -7,6 +7,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
+from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.practice_software.hl7.departments import departments
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.web.page.study_rows import StudyRow, study_row
@@ -61,6 +62,7 @@ class ToDoViews(Views):
             departments=[row for row in await departments(node.practice_store) if row.waiting],
             done=request.query_params.get("done"),
             to_todo="?todo",
+            readable_names=readable_names,
             **await practice_rows(node, items.proposals, items.refused, items.results),
         )
 
@@ -84,6 +86,7 @@ class ToDoViews(Views):
         names = self._node.names()
         uids = {
             *items.mixed[:SHOWN],
+            *(dispute.study_uid for dispute in items.disputes[:SHOWN]),
             *(uid for doubt in items.doubts[:SHOWN] for uid in doubt.study_uids),
             *(rejection.study_uid for rejection in items.rejections[:SHOWN]),
             *(study.study_uid for _, study in items.forwarding[:SHOWN]),

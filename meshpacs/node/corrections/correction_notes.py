@@ -1,0 +1,135 @@
+"""Decides which signed corrections apply to a study at this clinic (PROTOCOL 11.7).
+
+Every owner of a study can correct it for the whole mesh, with one exception. A *co-owner* has
+another issuer and the same instances as this clinic, as after the import of a CD. Its corrections
+speak of its own patients, so they do not change the instances that both clinics own.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from meshpacs.archive.archive import Archive
+from meshpacs.archive.index.stored_corrections import MOST_RULES, Rule, read_rule
+from meshpacs.common.ids import NodeId
+from meshpacs.common.logger import log
+from meshpacs.mesh.fetching.manifest import Manifest, shares
+from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.signed_notes.store import NoteStore
+
+
+class SignedRule(NamedTuple):
+    """A `correct` note, and the rule that is sealed in it."""
+
+    signed: SignedNote
+    rule: Rule
+
+
+def signed_rules(store: NoteStore, study_uid: str) -> list[SignedRule]:
+    """All published corrections of a study, including ended ones."""
+    found = []
+    for signed in store.table.notes.about(store.digest(study_uid), Act.CORRECT):
+        content = store.unseal(study_uid, signed.note.sealed)
+        if content is not None and (rule := read_rule(content)) is not None:
+            found.append(SignedRule(signed, rule))
+    return found
+
+
+def rules_in_force(
+    store: NoteStore, study_uid: str, owners: Collection[NodeId] = ()
+) -> list[SignedRule]:
+    """A study's corrections that neither their signer, a founder nor one of `owners` has ended."""
+    notes = store.table.notes
+    found = []
+    for signed, rule in signed_rules(store, study_uid):
+        enders = {notes.line_of(end.note.by)[-1] for end in notes.about(signed.digest, Act.END)}
+        if not notes.ends(signed) and enders.isdisjoint(owners):
+            found.append(SignedRule(signed, rule))
+    return found
+
+
+def signing_owner(ownership: Ownership, signed: SignedNote) -> NodeId | None:
+    """The owner that answers for a note; None if a founder's key has signed it."""
+    return None if signed.by_founder else ownership.owner_of(signed.note.by)
+
+
+def use_notes(
+    archive: Archive,
+    store: NoteStore,
+    node: NodeId,
+    ownership: Ownership,
+    study_uid: str,
+    manifests: Collection[Manifest] = (),
+) -> bool:
+    """Apply the corrections of this node and of the study's owners; False if nothing changes.
+
+    For worker threads. The corrections of their predecessors count, too: a successor may have
+    imported the files again. A fetch passes the `manifests` that it has received, since it stores
+    them only at its end. Without them, the stored ones name the owners.
+    """
+    if not store.table.notes.about(store.digest(study_uid), Act.CORRECT):
+        return False
+    origins = {share.origin for manifest in manifests for share in shares(manifest)}
+    if not manifests:
+        origins = set(ownership.listed_origins(study_uid))
+    co_owners = ownership.co_owners(study_uid, manifests)
+    owners = {ownership.owner_of(origin) for origin in (node, *origins)} - co_owners.keys()
+    # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
+    are_unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
+    binding = [
+        SignedRule(signed, rule)
+        for signed, rule in rules_in_force(store, study_uid, owners)
+        if are_unknown or signed.by_founder or signing_owner(ownership, signed) in owners
+    ]
+    accepted = _accepted_of_co_owners(archive, store, ownership, study_uid, co_owners)
+    valid = [*_newest_first(binding), *_newest_first(accepted)]
+    correction: dict[bytes, Rule] = {}
+    for _, rule in valid:
+        correction.setdefault(rule.old, rule)
+    came_from = valid[0].signed.note.by.hex() if valid else ""
+    if not archive.use_correction(study_uid, tuple(correction.values())[:MOST_RULES], came_from):
+        return False
+    log.info("study_corrected", study=study_uid, source="notes")
+    return True
+
+
+def _newest_first(rules: Collection[SignedRule]) -> list[SignedRule]:
+    def age(signed_rule: SignedRule) -> tuple[int, int, bytes]:
+        signed = signed_rule.signed
+        return signed.note.at_s, signed.note.number, signed.digest
+
+    return sorted(rules, key=age, reverse=True)
+
+
+def _accepted_of_co_owners(
+    archive: Archive,
+    store: NoteStore,
+    ownership: Ownership,
+    study_uid: str,
+    co_owners: Mapping[NodeId, Collection[str]],
+) -> list[SignedRule]:
+    """The co-owners' rules that leave this clinic's own instances as it shows them now.
+
+    A rule that fits none of the common instances corrects the rest of the co-owner's part. A rule
+    that fits them stays if it is in use, as an older release has applied it. That holds even after
+    its signer has ended it, because dropping it could bring a wrong patient back.
+    """
+    found = [
+        SignedRule(signed, rule)
+        for signed, rule in (signed_rules(store, study_uid) if co_owners else ())
+        if signing_owner(ownership, signed) in co_owners
+    ]
+    if not found:
+        return []
+    common_uids = {uid for uids in co_owners.values() for uid in uids}
+    for_the_rest: set[Rule] = set()
+    if archive.entries_of(study_uid, common_uids):  # while they are lost, any rule may fit them
+        for_the_rest = archive.unused_rules(study_uid, {rule for _, rule in found}, common_uids)
+    in_use = set(archive.correction(study_uid))
+
+    def is_accepted(signed: SignedNote, rule: Rule) -> bool:
+        if rule in for_the_rest:
+            return not store.table.notes.ends(signed)
+        return rule in in_use
+
+    return [signed_rule for signed_rule in found if is_accepted(*signed_rule)]

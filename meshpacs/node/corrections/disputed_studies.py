@@ -1,0 +1,181 @@
+"""`DisputedStudies`: this clinic's studies whose patient another owner has changed or denied.
+
+Another owner's decision does not change this clinic's version of a study, so staff must hear of it.
+Only the signed notes are used, since an importer may never get the other owner's manifest.
+"""
+
+from collections.abc import Collection, Iterator
+
+from meshpacs.archive.index.stored_corrections import Rule
+from meshpacs.common.ids import SECOND, Digest
+from meshpacs.common.phrases import counted
+from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import Component, Frozen
+from meshpacs.dataset.person_names import fold_name
+from meshpacs.mesh.signed_notes.study_notes import (
+    ERASURES,
+    Erasure,
+    SignedNote,
+    origin_of,
+    parts_of,
+)
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.corrections.correction_notes import SignedRule, rules_in_force, signing_owner
+from meshpacs.node.erasure.reasons import EraseReason
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.query.mixed_studies import patient_of
+from meshpacs.query.same_person import Demographics, contradicts_within_study
+
+NEW_S = 7 * 24 * 3600
+"""Seconds for which a dispute waits for staff. Afterwards it is only a notice in `health`."""
+
+NAMED_STUDIES = 3
+"""Maximum studies that one problem names."""
+
+
+class Dispute(Frozen):
+    """Another owner's decision about the patient of a study that this clinic owns."""
+
+    study_uid: str
+    clinic: str
+    since_s: int
+    """The Unix time of the decision, or of the study's arrival here if that was later."""
+    patient: Demographics | None
+    """The patient whom that clinic names now; None if it has erased the study as misfiled."""
+
+
+class DisputedStudies(Component):
+    """Keeps the disputes in memory. `Corrections` checks each study whose notes it applies."""
+
+    _context: NodeContext
+    _store: NoteStore
+    _ownership: Ownership
+
+    def __post_init__(self) -> None:
+        self._disputes: dict[str, Dispute] = {}
+
+    def waiting(self) -> list[Dispute]:
+        """The disputes that staff should look at, the newest first."""
+        return [dispute for dispute in self._all() if self._is_new(dispute)]
+
+    def problems(self) -> Iterator[Problem]:
+        """One problem for each clinic that disputes studies."""
+        by_clinic: dict[str, list[Dispute]] = {}
+        for dispute in self._all():
+            by_clinic.setdefault(dispute.clinic, []).append(dispute)
+        for clinic, disputes in sorted(by_clinic.items()):
+            yield Problem(
+                Health.DEGRADED if self._is_new(disputes[0]) else Health.FINE,
+                "{name} has corrected the patient of {count} that this clinic also owns, or says "
+                "that the patient is wrong: {studies}.",
+                "Ask that clinic who the patient is. Then correct or erase your own version.",
+            ).format(
+                name=clinic,
+                count=counted(len(disputes), "study", "studies"),
+                studies=", ".join(dispute.study_uid for dispute in disputes[:NAMED_STUDIES]),
+            )
+
+    def _all(self) -> list[Dispute]:
+        disputes = self._disputes.copy().values()  # worker threads change the original
+        return sorted(disputes, key=lambda dispute: (-dispute.since_s, dispute.study_uid))
+
+    def _is_new(self, dispute: Dispute) -> bool:
+        return self._store.now_s - dispute.since_s < NEW_S
+
+    def misfiled(self) -> set[Digest]:
+        """The digests of the studies that another clinic has erased as the wrong patient's."""
+        notes = self._store.table.notes
+        erasures = (erasure for act in ERASURES for erasure in notes.all(act))
+        return {erasure.note.about for erasure in erasures if self._says_misfiled(erasure)}
+
+    def _says_misfiled(self, erasure: SignedNote) -> bool:
+        is_ours = self._ownership.is_ours(origin_of(erasure.note))
+        return erasure.note.reason == EraseReason.WRONG_PATIENT and not is_ours
+
+    def keep_only(self, study_uids: Collection[str]) -> None:
+        """Forget the disputes of all other studies."""
+        for study_uid in self._disputes.copy().keys() - study_uids:
+            self._disputes.pop(study_uid, None)
+
+    def check(self, study_uid: str) -> None:
+        """Compare this clinic's instances of a study with the notes. For worker threads."""
+        decisions = list(self._decisions(study_uid))
+        if not decisions:
+            self._disputes.pop(study_uid, None)
+            return
+        signed, patient = max(decisions, key=lambda decision: decision[0].note.at_s)
+        arrivals = self._context.archive.arrivals(study_uid)
+        received_us = min((arrival.arrived_us for arrival in arrivals if arrival.is_own), default=0)
+        self._disputes[study_uid] = Dispute(
+            study_uid=study_uid,
+            clinic=self._context.name_of(signed.note.by),
+            since_s=max(signed.note.at_s, received_us // SECOND),
+            patient=patient,
+        )
+
+    def _decisions(self, study_uid: str) -> Iterator[tuple[SignedNote, Demographics | None]]:
+        """The other owners' notes that disagree with this clinic, each with its patient."""
+        ownership = self._ownership
+        if not ownership.owns_images(study_uid):
+            return
+        instances = ownership.our_instances(study_uid)
+        groups = self._context.archive.patients_of_instances(entry.sop_uid for entry in instances)
+        shown = {patient_of(record) for record, _ in groups}
+        if not shown:
+            return
+        rules = rules_in_force(self._store, study_uid)
+        own_rules = [rule for signed, rule in rules if ownership.is_ours(signed.note.by)]
+        # A clinic that has itself given the study to another person agrees that it was misfiled.
+        if not any(contradicts_within_study(_before(rule), _after(rule)) for rule in own_rules):
+            for erasure in self._store.table.notes.erasures(self._store.digest(study_uid)):
+                erased = Erasure(parts=frozenset(parts_of(erasure.note)))
+                has_ours = any(erased.covers(entry.sop_uid, entry.root) for entry in instances)
+                if self._says_misfiled(erasure) and (has_ours or not erased.parts):
+                    yield erasure, None
+        for signed, rule in rules:
+            if signed.by_founder or ownership.shares_patients(signed.note.by):
+                continue
+            is_news = _names_another_person(rule, shown, own_rules)
+            if is_news or self._has_changed_our_id(study_uid, SignedRule(signed, rule), own_rules):
+                yield signed, _after(rule)
+
+    def _has_changed_our_id(
+        self, study_uid: str, correction: SignedRule, own_rules: Collection[Rule]
+    ) -> bool:
+        """Whether a co-owner's Patient ID is in use here, because an older release applied it."""
+        signed, rule = correction
+        if _before(rule).number == _after(rule).number or rule in own_rules:
+            return False
+        archive = self._context.archive
+        if rule not in archive.correction(study_uid):
+            return False
+        co_owners = self._ownership.co_owners(study_uid)
+        signer = signing_owner(self._ownership, signed)
+        if signer is None or signer not in co_owners:
+            return False
+        return not archive.unused_rules(study_uid, [rule], co_owners[signer])
+
+
+def _names_another_person(
+    rule: Rule, shown: Collection[Demographics], own_rules: Collection[Rule]
+) -> bool:
+    """Whether a rule changes the name or birth date to values that are new to this clinic.
+
+    Values that this clinic has corrected since then are not new.
+    """
+    outdated = [_before(own) for own in own_rules if own.at_s > rule.at_s]
+    known = {_person(patient) for patient in (_before(rule), *shown, *outdated)}
+    return _person(_after(rule)) not in known
+
+
+def _before(rule: Rule) -> Demographics:
+    return patient_of(rule.old_values)
+
+
+def _after(rule: Rule) -> Demographics:
+    return patient_of(rule.old_values | rule.values)
+
+
+def _person(patient: Demographics) -> tuple[str, str]:
+    return fold_name(patient.patient_name), patient.birth_date
