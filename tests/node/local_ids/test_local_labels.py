@@ -27,6 +27,8 @@ from tests.features.practice_software.results.practice import image
 from tests.node.rejections.sent_files import encoded, send
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
+from tests.web.dicomweb.test_patient_root import uids
+from tests.web.dicomweb.web_client import web_client
 from tests.web.page.sample_patients import browser
 
 pytestmark = pytest.mark.expensive
@@ -114,6 +116,25 @@ async def test_the_local_id_finds_and_gets_the_prior_at_every_level(clinics):
     await clinics.sued.stop()
     (found,) = await clinics.get("PatientID=7", f"StudyInstanceUID={PRIOR}")
     assert found.PatientName == local.patient_name
+
+
+@pytest.mark.parametrize("level", Level)
+async def test_a_prior_is_not_listed_for_the_local_patient_who_has_its_number(clinics, level):
+    await clinics.ids_in_prior()  # a copy here changes nothing
+    roots = [PATIENT_ROOT_FIND] if level is Level.PATIENT else [PATIENT_ROOT_FIND, STUDY_ROOT_FIND]
+    for root in roots:
+        for keys in ([], ["IssuerOfPatientID"]):
+            rows = await clinics.find("PatientID=K-8", "PatientName", *keys, level=level, root=root)
+            assert [first_text(row, PATIENT_NAME) for row in rows] == ["Fremd^Karl"]
+    (row,) = await clinics.find("PatientID=K-8", "IssuerOfPatientID=SUED", level=level)
+    assert patient_in(row).number == "7"
+
+
+async def test_qido_and_other_aes_do_not_list_a_prior_for_that_patient_either(clinics, tmp_path):
+    async with web_client(clinics.nord.service, tmp_path) as web:
+        assert uids((await web.get("/studies?PatientID=K-8", "*/*")).json()) == {"1.3"}
+    (row,) = await clinics.find("PatientID=K-8", root=STUDY_ROOT_FIND, local_ids=False)
+    assert first_text(row, tag_of("StudyInstanceUID")) == "1.3"
 
 
 async def test_nothing_changes_without_the_option_or_after_an_undo(clinics, tmp_path):
