@@ -102,6 +102,41 @@ def comparable_groups(name: str) -> set[str]:
     return {*fold_groups(name), *fold_groups(_transliterated(name))} - {""}
 
 
+def differ_in_writing(one: str, other: str) -> bool:
+    """Whether two PN values that are the same name have other ideographs, or other accents.
+
+    Twins' names may differ in nothing else, as Hùng and Hưng do. A value without any ideographs or
+    accents says nothing about them, since many systems cannot write them.
+    """
+    return any(
+        ours and theirs and ours.isdisjoint(theirs)
+        for ours, theirs in (
+            (_ideographs(one), _ideographs(other)),
+            (_accented_groups(one), _accented_groups(other)),
+        )
+    )
+
+
+def _ideographs(name: str) -> set[str]:
+    """The ideographs of each group that has some."""
+    return {
+        "".join(c for c in group if unicodedata.name(c, "").startswith("CJK"))
+        for group in fold_groups(name)
+    } - {""}
+
+
+def _accented_groups(name: str) -> set[str]:
+    """The letters of each group that has accents, in lower case and with transliterated umlauts."""
+    accented = set()
+    for group in name.split("=")[:GROUPS]:
+        lower = unicodedata.normalize("NFKC", group.casefold())
+        lower = lower.replace("ı", "i").replace("i\u0307", "i")  # Turkish pairs them with I and İ
+        letters = "".join(c for c in lower if unicodedata.category(c)[0] in "LM")
+        if fold_text(letters) != letters:
+            accented.add(_transliterated(letters))
+    return accented
+
+
 def readable_names(value: str) -> tuple[str, ...]:
     """Each component group of a PN value that is not empty, as `family, given`."""
     return tuple(_readable(group) for group in value.split("=") if group.strip("^ "))

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from meshpacs.dataset.person_names import (
     NameKey,
     are_same_name,
+    differ_in_writing,
     fold_groups,
     fold_name,
     fold_text,
@@ -99,3 +100,24 @@ def test_names_are_the_same_in_each_spelling_of_their_umlauts(other, same):
 )
 def test_a_name_is_shown_by_its_first_group_that_is_not_empty(value: str, shown: str) -> None:
     assert person_name(value) == shown
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "differ"),
+    [
+        ("Nguyễn^Hùng", "Nguyễn^Hưng", True),
+        ("Nguyễn^Hùng", "Nguyễn^Hung", True),
+        ("Nguyễn^Hùng", "NGUYEN^HUNG", False),
+        ("Nguyễn^Hùng", "NGUYỄN^HU\u0300NG^^", False),
+        ("Müller^René", "Mueller^René", False),
+        ("Groß^Jürgen", "GROSS^JÜRGEN", False),
+        ("Yılmaz^Çelik^Ali", "YILMAZ^ÇELİK^ALİ", False),
+        ("D’Amico^Niccolò", "D'Amico^Niccolò", False),
+        ("Wang^Wei=王^伟", "Wang^Wei=王^薇", True),
+        ("Wang^Wei=王^伟", "Wang^Wei", False),
+        ("Wang^Wei=王^伟", "王伟", False),
+        ("Sato^Yu=佐藤^優=さとう^ゆう", "Satou^Yuu=佐藤^優=サトウ^ユウ", False),
+    ],
+)
+def test_names_differ_in_ideographs_or_accents_only_if_both_have_some(one, other, differ):
+    assert differ_in_writing(one, other) is differ_in_writing(other, one) is differ

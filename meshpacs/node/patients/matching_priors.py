@@ -7,6 +7,7 @@ of it, so whatever discloses, restricts or erases studies still needs a decision
 from collections.abc import Iterable, Sequence
 from itertools import product
 
+from meshpacs.dataset.person_names import differ_in_writing
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import Person, are_one_person, patient_in, sexes_differ
 from meshpacs.node.patients.views import Relation, StudyPatient
@@ -67,10 +68,17 @@ def matching_priors(
 def _can_be_one_person(
     patients: Patients, *, ours: Sequence[Match], theirs: Sequence[Match]
 ) -> bool:
-    """Whether another issuer has only one namesake of our patient, and not of the other sex."""
-    if any(sexes_differ(one.record, other.record) for one, other in product(ours, theirs)):
+    """Whether another issuer has only one namesake of our patient, and no sign of a twin."""
+    if any(_may_be_twins(one, other) for one, other in product(ours, theirs)):
         return False
     return are_one_person(map(patients.person, theirs))
+
+
+def _may_be_twins(one: Match, other: Match) -> bool:
+    """Whether the patients of two studies, who are namesakes, differ in sex or in writing."""
+    return sexes_differ(one.record, other.record) or differ_in_writing(
+        patient_in(one.record).patient_name, patient_in(other.record).patient_name
+    )
 
 
 def _is_undecided(patients: Patients, person: Person, study: Match) -> bool:
