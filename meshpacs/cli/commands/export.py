@@ -176,6 +176,12 @@ def _lines(done: Json) -> Lines:
             f"Of {count_studies(partial)}, the export has only this clinic's own part. "
             "Another clinic withholds the rest."
         )
+    if priors := done.get("matching_priors"):
+        yield warning(
+            f"Not exported: {count_studies(priors)} with the same name and birth date. If this is "
+            "the same patient, confirm that on the web page or with `meshpacs patient link`, and "
+            "export again."
+        )
     if done["unheard"]:
         names = ", ".join(done["unheard"])
         yield warning(f"No complete answer from {names}. Other clinics may have more.")

@@ -26,6 +26,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor, LocalUser, Recipient, noted_as
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.patients.patients import Patients, parse_patient_id
+from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.query.query import Query, Status
 from meshpacs.transcoding.worker_pool import Transcoder
@@ -62,7 +63,14 @@ class Exports(Component):
         selected = [await self._context.executor.read(_readable, study) for study in selected]
         if not any(study.entries for study in selected):
             raise Unavailable("No image of these studies can be read.", "See `meshpacs health`.")
-        return self._medium(selected, unheard)
+        omitted = await self.count_matching_priors(selected[0].study.uid) if patient_id else 0
+        return self._medium(selected, unheard, omitted)
+
+    async def count_matching_priors(self, study_uid: str) -> int:
+        """How many priors of a study's patient are shown for reading, but are not exported."""
+        if not self._patients.is_matching_on():
+            return 0
+        return len((await find_timeline(self._patients, study_uid)).matching)
 
     async def review(self, study_uids: Sequence[str], patient_id: str = "") -> str:
         """Begin the review for a de-identified export, and return its name. See `for_patient`.
@@ -182,14 +190,17 @@ class Exports(Component):
             raise Unavailable("A study is no longer in the archive.", "Search for it again.")
         return SelectedStudy(study, entries, missing)
 
-    def _medium(self, selected: Sequence[SelectedStudy], unheard: Collection[str]) -> Medium:
+    def _medium(
+        self, selected: Sequence[SelectedStudy], unheard: Collection[str], matching_priors: int = 0
+    ) -> Medium:
         count = sum(len(study.entries) for study in selected)
         if count > MAX_EXPORT_INSTANCES:
             raise LocalFault(
                 "The studies have {count} instances, and an export has at most {limit}.",
                 "Export fewer studies at a time.",
             ).format(count=count, limit=MAX_EXPORT_INSTANCES)
-        return Medium(self._context, self._transcoder.renderable, selected, sorted(unheard))
+        renderable = self._transcoder.renderable
+        return Medium(self._context, renderable, selected, sorted(unheard), matching_priors)
 
 
 def _readable(selected: SelectedStudy) -> SelectedStudy:

@@ -82,12 +82,14 @@ class Medium:
         renderable: frozenset[str],
         selected: Sequence[SelectedStudy],
         unheard: Sequence[str] = (),
+        matching_priors: int = 0,
     ) -> None:
         """`renderable` are the transfer syntaxes that can be rendered as pictures."""
         self._context = context
         self._renderable = renderable
         self._selected = selected
         self._unheard = tuple(unheard)
+        self._matching_priors = matching_priors
         self._patients: dict[tuple[str, str], Record] = {}
         self._studies: list[ExportedStudy] = []
         self.missing = sum(study.lacking for study in selected)
@@ -128,6 +130,7 @@ class Medium:
             unheard=self._unheard,
             tally=Tally.of(len(entries) + self.missing, written, not_done),
             own_part_only=sum(selection.study.part is not None for selection in self._selected),
+            matching_priors=self._matching_priors,
         )
 
     async def _write_study(

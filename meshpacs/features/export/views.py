@@ -51,6 +51,8 @@ class ExportView(Frozen):
     tally: Tally
     own_part_only: int = 0
     """Studies of which this clinic may read, and has exported, only its own instances."""
+    matching_priors: int = 0
+    """In an export by Patient ID: the priors that it omits because nobody has confirmed them."""
 
 
 class OmissionKind(StrEnum):

@@ -2,9 +2,11 @@
 
 import pytest
 
+from meshpacs.cli.commands import export
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.features.prefetch import prefetcher
+from meshpacs.node.core.view_json import to_json
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from tests.dicom.scp.dates import today
@@ -75,6 +77,8 @@ async def test_a_workstation_gets_a_match_even_while_the_owner_is_off(clinics):
     [
         ({}, {"PatientName": "Müller^Ewa"}),
         ({}, {"PatientName": "Müller^Eva^Maria"}),
+        ({"PatientName": "Nguyễn^Hùng"}, {"PatientName": "Nguyễn^Hưng"}),
+        ({"PatientName": "Wang^Wei=王^伟"}, {"PatientName": "Wang^Wei=王^薇"}),
         ({"PatientSex": "F"}, {"PatientSex": "M"}),
         ({"PatientName": "Müller^Baby"}, {}),
         ({"PatientName": "Doe^John"}, {}),
@@ -95,6 +99,14 @@ async def test_two_namesakes_at_one_clinic_match_only_once_linked(clinics, clini
     await assert_no_match(clinics)
     await clinics.nord.service.patients.decide(linked, "1.3", "dora", same=True)
     assert await listed(clinics) == {OWN, PRIOR, "1.3"}
+
+
+async def test_a_name_without_accents_matches_unless_its_patient_also_has_other_ones(empty):
+    await send(empty.nord, image(OWN, PatientName="Nguyễn^Hùng"))
+    await send(empty.sued, image(PRIOR, PatientID="K-8", PatientName="NGUYEN^HUNG"))
+    assert await listed(empty) == {OWN, PRIOR}
+    await send(empty.sued, image("1.3", PatientID="K-8", PatientName="Nguyễn^Hưng"))
+    await assert_no_match(empty)
 
 
 async def test_a_scheduled_namesake_ends_the_match(clinics):
@@ -167,7 +179,7 @@ async def test_exports_restrictions_and_erasures_leave_a_match_alone(clinics):
     node = clinics.nord.service
     assert await clinics.ids_in_prior() == {"7"}
     exported, _ = await written(node, await node.exports.for_patient((), "7"))
-    assert exported.studies == (OWN,)
+    assert (exported.studies, exported.matching_priors) == ((OWN,), 1)
     shared = await node.patients.studies(await node.patients.person_of(OWN))
     assert [*map(study_uid_of, shared.matches)] == [OWN]
     await node.restrictions.restrict("7")
@@ -191,3 +203,16 @@ async def test_the_export_page_says_that_a_match_needs_a_confirmation(clinics, t
     await clinics.nord.service.patients.decide(OWN, PRIOR, "dora", same=True)
     page = (await staff.get(f"/export/{OWN}")).body.decode()
     assert (page.count(MARK), page.count('name="study"')) == (0, 2)
+
+
+async def test_the_export_command_names_a_match_until_it_is_confirmed(clinics):
+    node = clinics.nord.service
+
+    async def output():
+        view, _ = await written(node, await node.exports.for_patient((), "7"))
+        document = to_json(view) | {"exported_to": "stick", "bytes": 1}
+        return " ".join(map(str, export._lines(document)))
+
+    assert f"Not exported: 1 study with the {MARK}." in await output()
+    await clinics.decide(same=True)
+    assert "Not exported" not in await output()

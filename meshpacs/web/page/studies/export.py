@@ -15,7 +15,6 @@ from meshpacs.features.export.medium import Medium, WriteIndex
 from meshpacs.features.export.packing import Write, zip_stream
 from meshpacs.features.export.views import ExportedStudy
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.query.query import Status
 from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.texts import Texts
@@ -63,12 +62,8 @@ class ExportViews(Views):
             ],
             withholding=sorted(map(self._node.context.name_of, found.withholding)),
             none_chosen=none_chosen,
-            has_matching_priors=await self._has_matching_priors(study),
+            has_matching_priors=await self._node.exports.count_matching_priors(study) > 0,
         )
-
-    async def _has_matching_priors(self, study: str) -> bool:
-        patients = self._node.patients
-        return patients.is_matching_on() and bool((await find_timeline(patients, study)).matching)
 
     @post("/export/{study}", UserRole.STAFF)
     async def export(self, request: Request) -> ASGIApp:
