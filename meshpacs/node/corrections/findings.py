@@ -2,20 +2,46 @@
 
 from collections.abc import Iterator, Sequence
 
-from meshpacs.common.phrases import counted, naming, phrase
+from meshpacs.common.phrases import counted, joined, naming, phrase
 from meshpacs.node.corrections.views import (
     MoveView,
     PatientCorrectionView,
+    StayingValue,
     UnlinkedView,
     VersionsView,
 )
 from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, forwarding_findings, kept_findings
 
+STAYING = {
+    StayingValue.SEX: phrase("sex"),
+    StayingValue.AGE: phrase("age"),
+    StayingValue.SIZE: phrase("height"),
+    StayingValue.WEIGHT: phrase("weight"),
+    StayingValue.ADDRESS: phrase("postal address"),
+    StayingValue.TELEPHONE: phrase("telephone number"),
+    StayingValue.OTHER_IDS: phrase("other Patient IDs"),
+    StayingValue.OTHER_NAMES: phrase("other names"),
+    StayingValue.MEDICAL_NOTES: phrase("medical history or allergies"),
+    StayingValue.COMMENTS: phrase("comments"),
+}
+
 
 def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
-    """Sentences about the studies that a correction does not change."""
+    """Sentences about what a correction does not change, and about its consequences."""
     if not view.studies:
         yield phrase("Nothing changes: the patient already has these values.")
+    if view.own_alternative:
+        yield phrase(
+            "The new Patient ID counts as one of {issuer}, because the study has that issuer. If "
+            "you mean this clinic's patient, type {own_id}.",
+            issuer=", ".join(view.kept_issuers),
+            own_id=view.own_alternative,
+        )
+    if view.staying:
+        yield phrase(
+            "These values of the former patient stay in the images: {values}.",
+            values=joined(*(STAYING[value] for value in view.staying), by=", "),
+        )
     if n := sum(study.taken_along for study in view.studies):
         yield phrase(
             "Reports, attachments and images that were added since the correction change, too: "

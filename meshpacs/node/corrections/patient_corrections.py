@@ -24,9 +24,11 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.corrections import Corrections, difference_views
+from meshpacs.node.corrections.new_patient import NewPatient, corrected, is_another_person
 from meshpacs.node.corrections.views import (
     CorrectedStudyView,
     PatientCorrectionView,
+    StayingValue,
     UncorrectableView,
 )
 from meshpacs.node.decisions.node_decisions import NodeDecisions, SentResults
@@ -54,7 +56,7 @@ from meshpacs.query import typed_patient
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.mixed_studies import COMPARED_TAGS
-from meshpacs.query.order import STUDY_DATE
+from meshpacs.query.order import STUDY_DATE, STUDY_TIME
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare, compare_records
 
@@ -98,6 +100,16 @@ class StudyPart(Frozen):
 WHOLE_STUDY = StudyPart()
 
 
+class _CheckedValues(Frozen):
+    """The values of a correction, and what `PatientCorrectionView` says about them."""
+
+    values: Mapping[int, str]
+    differing: int = 0
+    staying: tuple[StayingValue, ...] = ()
+    own_alternative: PatientId | None = None
+    kept_issuers: tuple[str, ...] = ()
+
+
 class PatientCorrections(Component):
     """Corrects this clinic's studies, and with a founder's key also copies of other clinics'."""
 
@@ -111,6 +123,9 @@ class PatientCorrections(Component):
     _decisions: NodeDecisions
     _practice: PracticeStore
     _gate: Gate
+
+    def __post_init__(self) -> None:
+        self._new_patient = NewPatient(self._context, self._patients, self._corrections.ownership)
 
     async def correct(
         self,
@@ -154,15 +169,16 @@ class PatientCorrections(Component):
                 "The founding clinic can, too, once it has fetched the study.",
             ).format(clinics=", ".join(clinics))
         rows = [match for match in found if study_uid_of(match) in studies]
-        differing = 0
+        checked = _CheckedValues({})
         still_merged = self._still_merged(studies, part) if values is None else ()
         if values is None:
             for uid in studies:
                 self._corrections.check_can_withdraw(uid)
+        elif is_listed or is_merge:
+            checked = await self._check_given(rows, values, is_listed=is_listed, is_merge=is_merge)
         else:
-            differing = await self._check_one_person(
-                rows, values, local_only=is_listed, is_merge=is_merge
-            )
+            checked = await self._check_typed(rows, values, patient_id, part)
+            values = checked.values
         selects = {uid: await self._selector(uid, patient_id, part) for uid in studies}
         scope = 2 if part.instances else 1 if part.series else 0
         wanted = {
@@ -210,7 +226,7 @@ class PatientCorrections(Component):
         return PatientCorrectionView(
             studies=tuple(views),
             elsewhere=tuple(UncorrectableView(uid, names) for uid, names in others.items()),
-            differing=differing,
+            differing=checked.differing,
             corrected=confirmed,
             entries_detached=tuple(sorted(entries)),
             has_results=sent.studies > 0,
@@ -218,7 +234,67 @@ class PatientCorrections(Component):
             two_patients=await self._with_two_patients(views) if is_by_staff else (),
             still_merged=still_merged,
             forwarded_to=await self._decisions.forwarded_to([view.study_uid for view in views]),
+            staying=checked.staying,
+            own_alternative=checked.own_alternative,
+            kept_issuers=checked.kept_issuers,
         )
+
+    async def _check_given(
+        self, rows: Collection[Match], values: Mapping[int, str], *, is_listed: bool, is_merge: bool
+    ) -> _CheckedValues:
+        """Check the values of a migration or a merge, which are used as they are."""
+        others = await self._others_with_id(rows, values, local_only=is_listed)
+        differing = await self._check_one_person(
+            rows, values, others, local_only=is_listed, is_merge=is_merge
+        )
+        return _CheckedValues(values, differing)
+
+    async def _check_typed(
+        self,
+        rows: Collection[Match],
+        values: Mapping[int, str],
+        patient_id: PatientId | None,
+        part: StudyPart,
+    ) -> _CheckedValues:
+        """Check the values that staff have typed, and add the new patient's issuer and sex."""
+        new_patient = self._new_patient
+        values = await new_patient.with_issuer(rows, values)
+        own_id = await new_patient.own_alternative(rows, values)
+        others = await self._others_with_id(rows, values, local_only=False)
+        differing = await self._check_one_person(rows, values, others, own_alternative=own_id)
+        sex = "" if SEX in values else await new_patient.sex(rows, values, others)
+        # An equal sex is left out, as the rule would then miss later instances that have none.
+        if sex and any(first_text(row.record, SEX) != sex for row in rows):
+            values = {**values, SEX: sex}
+        read = self._context.executor.read
+        staying = set[StayingValue]()
+        for row in rows:
+            if is_another_person(row.record, corrected(row.record, values)):
+                entries = await read(self._entries_in, study_uid_of(row), patient_id, part)
+                staying |= await read(new_patient.staying, entries, values)
+        if sex:
+            staying.discard(StayingValue.SEX)
+        issuers = {patient_id_in(row.record).issuer for row in rows}
+        return _CheckedValues(
+            values,
+            differing,
+            staying=tuple(value for value in StayingValue if value in staying),
+            own_alternative=own_id,
+            kept_issuers=tuple(sorted(issuers - {"", own_id.issuer})) if own_id else (),
+        )
+
+    def _entries_in(
+        self, study_uid: str, patient_id: PatientId | None, part: StudyPart
+    ) -> list[InstanceEntry]:
+        """The instances of a patient in a part of a study. For a worker thread."""
+        archive = self._context.archive
+        entries = part.select(study_uid, archive.study_entries(study_uid))
+        return [
+            entry
+            for patient, group in archive.group_by_patient(entries)
+            if _is_selected(patient_id, WHOLE_STUDY, patient)
+            for entry in group
+        ]
 
     async def _selector(
         self, study_uid: str, patient_id: PatientId | None, part: StudyPart
@@ -389,33 +465,51 @@ class PatientCorrections(Component):
                 if uid in opted_out and new_id.number and not await self._opt_outs.covering(new_id):
                     await self._opt_outs.add([new_id])
 
-    async def _check_one_person(
-        self,
-        rows: Collection[Match],
-        values: Mapping[int, str],
-        *,
-        local_only: bool,
-        is_merge: bool,
-    ) -> int:
-        """Check that the corrected studies do not get another person's Patient ID.
-
-        Returns how many other studies with that ID have another name or birth date.
-        """
+    async def _others_with_id(
+        self, rows: Collection[Match], values: Mapping[int, str], *, local_only: bool
+    ) -> list[Match]:
+        """The other studies with the Patient IDs that these get, if their patient changes."""
+        if not values.keys() & PERSON_TAGS:
+            return []
         studies = {*map(study_uid_of, rows)}
-        differing = set()
-        for match in rows:
-            after = {**match.record, **{tag: (text,) for tag, text in values.items()}}
-            patient_id = patient_id_in(after)
-            before = patient_id_in(match.record)
-            if not patient_id.number or not values.keys() & PERSON_TAGS:
+        others: list[Match] = []
+        for patient_id in dict.fromkeys(patient_id_in(corrected(m.record, values)) for m in rows):
+            if not patient_id.number:
                 continue
             found = await self._search(
                 _query(attributes.PATIENT_ID, patient_id.number),
                 local_only=local_only or not patient_id.issuer,
             )
-            for other in found.matches:
-                uid = first_text(other.record, attributes.STUDY_INSTANCE_UID)
-                if uid in studies or patient_id_in(other.record) != patient_id:
+            others += (
+                other
+                for other in found.matches
+                if study_uid_of(other) not in studies and patient_id_in(other.record) == patient_id
+            )
+        return others
+
+    async def _check_one_person(
+        self,
+        rows: Collection[Match],
+        values: Mapping[int, str],
+        others: Collection[Match],
+        *,
+        local_only: bool = False,
+        is_merge: bool = False,
+        own_alternative: PatientId | None = None,
+    ) -> int:
+        """Check that the corrected studies do not get another person's Patient ID.
+
+        Returns how many of the `others` with that ID have another name or birth date.
+        """
+        differing = set()
+        for match in rows:
+            after = corrected(match.record, values)
+            patient_id = patient_id_in(after)
+            before = patient_id_in(match.record)
+            if not patient_id.number:
+                continue
+            for other in others:
+                if patient_id_in(other.record) != patient_id:
                     continue
                 reason = compare_records(other.record, after, Ids.LINKED)
                 was_stranger = compare_records(other.record, match.record, Ids.LINKED).is_other
@@ -426,11 +520,13 @@ class PatientCorrections(Component):
                         "The Patient ID {id} belongs to {person}.",
                         "If that study is from elsewhere, first correct its Patient ID.",
                     ).format(id=patient_id, person=describe_person(patient_in(other.record)))
+                if own_alternative and patient_id != own_alternative:
+                    raise _other_issuers(patient_id, patient_in(other.record), own_alternative)
                 if (patient_id != before and not is_merge) or reason.is_other:
                     raise _two_people(
                         patient_id, patient_in(other.record), moved=patient_id != before
                     )
-                differing.add(uid)
+                differing.add(study_uid_of(other))
             if patient_id != before and not (local_only or is_merge):
                 await self._check_not_scheduled(patient_in(after))
         return len(differing)
@@ -454,6 +550,15 @@ class PatientCorrections(Component):
             raise _two_people(patient.patient_id, known[-1], moved=True)
 
 
+def _other_issuers(patient_id: PatientId, other: StudyPatient, own_id: PatientId) -> LocalFault:
+    """The error if a new Patient ID keeps the study's issuer, who has given it to somebody else."""
+    return LocalFault(
+        "The Patient ID {id} belongs to {person}.",
+        "A Patient ID alone keeps the study's issuer, {issuer}. If you mean this clinic's patient, "
+        "type {own_id}. If the study belongs to this person, type this name and birth date, too.",
+    ).format(id=patient_id, person=describe_person(other), issuer=patient_id.issuer, own_id=own_id)
+
+
 def _two_people(patient_id: PatientId, other: StudyPatient, *, moved: bool) -> LocalFault:
     """The error if a study would be shown together with another person's."""
     if moved:
@@ -474,7 +579,7 @@ def typed_values(
 ) -> dict[int, str]:
     """The values to correct, from user input. None leaves a value as it is.
 
-    A Patient ID without issuer keeps the study's issuer.
+    A Patient ID without issuer keeps the study's issuer, unless `NewPatient` finds another.
 
     Raises:
         LocalFault: one of them is invalid, or there is none.
@@ -506,7 +611,7 @@ def typed_values(
 
 
 def _query(tag: int, value: str) -> Query:
-    tags = PERSON_TAGS | {attributes.STUDY_INSTANCE_UID, STUDY_DATE, DESCRIPTION}
+    tags = PERSON_TAGS | {attributes.STUDY_INSTANCE_UID, STUDY_DATE, STUDY_TIME, DESCRIPTION, SEX}
     return Query(Level.STUDY, ((tag, (value,)),), returns=tuple(sorted(tags)))
 
 

@@ -1,6 +1,9 @@
 """Results of `conflicts` and `correct`."""
 
+from enum import StrEnum
+
 from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, field
 
 
@@ -73,6 +76,21 @@ class UncorrectableView(Frozen):
     """The study's owners."""
 
 
+class StayingValue(StrEnum):
+    """A value of the former patient that stays in a corrected study's images."""
+
+    SEX = "sex"
+    AGE = "age"
+    SIZE = "size"
+    WEIGHT = "weight"
+    ADDRESS = "address"
+    TELEPHONE = "telephone"
+    OTHER_IDS = "other_ids"
+    OTHER_NAMES = "other_names"
+    MEDICAL_NOTES = "medical_notes"
+    COMMENTS = "comments"
+
+
 class PatientCorrectionView(Frozen):
     """Studies whose patient was corrected, or would be."""
 
@@ -92,6 +110,12 @@ class PatientCorrectionView(Frozen):
     """If a merge is undone: its other studies, which keep the surviving patient."""
     forwarded_to: tuple[str, ...] = ()
     """The destinations of forwarding rules that have got the studies."""
+    staying: tuple[StayingValue, ...] = ()
+    """If the studies get another person: the former one's values that stay."""
+    own_alternative: PatientId | None = None
+    """If a new Patient ID keeps another clinic's issuer: the same ID with this clinic's."""
+    kept_issuers: tuple[str, ...] = ()
+    """With `own_alternative`: the issuers that the new Patient ID keeps."""
 
 
 class MoveView(Frozen):
