@@ -53,6 +53,33 @@ def signing_owner(ownership: Ownership, signed: SignedNote) -> NodeId | None:
     return None if signed.by_founder else ownership.owner_of(signed.note.by)
 
 
+def binding_rules(
+    archive: Archive,
+    store: NoteStore,
+    node: NodeId,
+    ownership: Ownership,
+    study_uid: str,
+    manifests: Collection[Manifest] = (),
+) -> list[SignedRule]:
+    """The corrections in force that bind this clinic. It may rely on or end only these.
+
+    They are a founder's, its own, and those of the known owners that are no co-owners. A signer
+    that no manifest names may be a co-owner: an importer need never get the other's manifest.
+    """
+    origins = {share.origin for manifest in manifests for share in shares(manifest)}
+    if not manifests:
+        origins = set(ownership.listed_origins(study_uid))
+    co_owners = ownership.co_owners(study_uid, manifests)
+    owners = {ownership.owner_of(origin) for origin in (node, *origins)} - co_owners.keys()
+    # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
+    are_unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
+    return [
+        SignedRule(signed, rule)
+        for signed, rule in rules_in_force(store, study_uid, owners)
+        if are_unknown or signed.by_founder or signing_owner(ownership, signed) in owners
+    ]
+
+
 def use_notes(
     archive: Archive,
     store: NoteStore,
@@ -69,18 +96,8 @@ def use_notes(
     """
     if not store.table.notes.about(store.digest(study_uid), Act.CORRECT):
         return False
-    origins = {share.origin for manifest in manifests for share in shares(manifest)}
-    if not manifests:
-        origins = set(ownership.listed_origins(study_uid))
+    binding = binding_rules(archive, store, node, ownership, study_uid, manifests)
     co_owners = ownership.co_owners(study_uid, manifests)
-    owners = {ownership.owner_of(origin) for origin in (node, *origins)} - co_owners.keys()
-    # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
-    are_unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
-    binding = [
-        SignedRule(signed, rule)
-        for signed, rule in rules_in_force(store, study_uid, owners)
-        if are_unknown or signed.by_founder or signing_owner(ownership, signed) in owners
-    ]
     accepted = _accepted_of_co_owners(archive, store, ownership, study_uid, co_owners)
     valid = [*_newest_first(binding), *_newest_first(accepted)]
     correction: dict[bytes, Rule] = {}

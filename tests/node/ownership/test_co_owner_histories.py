@@ -1,0 +1,24 @@
+"""Rules about co-owners whose faults the campaign `lifecycle` has found."""
+
+import pytest
+
+from meshpacs.dataset.attributes import PATIENT_ID
+from tests.node.ownership.test_co_owners import IMAGES, correct, exchange, settle, two_owners
+from tests.node.test_additions import shown
+from tests.node.whole_nodes import local_mesh
+
+pytestmark = pytest.mark.expensive
+
+
+@pytest.mark.parametrize("first", [0, 1])
+async def test_an_owner_neither_relies_on_nor_ends_an_unknown_co_owners_note(tmp_path, first):
+    async with local_mesh(tmp_path) as mesh:
+        owners = await two_owners(mesh, IMAGES)
+        one, other = owners[first], owners[1 - first]
+        await correct(one, {PATIENT_ID: "8"}, other)
+        await correct(other, {PATIENT_ID: "8"}, one)
+        assert (shown(one, PATIENT_ID), shown(other, PATIENT_ID)) == ({"8"}, {"8"})
+        await correct(other, None, one)
+        await exchange(one, other)
+        await settle(other, one)
+        assert (shown(one, PATIENT_ID), shown(other, PATIENT_ID)) == ({"8"}, {"7"})
