@@ -5,8 +5,11 @@ from time import strftime
 
 import pytest
 
+from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.studies import studies_with
+from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.order import ACCESSION
+from meshpacs.query.same_person import Demographics
 from meshpacs.web.page.todo import todo
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import instance
@@ -93,6 +96,55 @@ async def test_staff_move_the_stray_series_of_a_mixed_study(nord, tmp_path):
     await staff.post("/privacy/study/1.1/move?todo", {"series": "1.1.2", "confirmed": "on"})
     assert await listed(staff) == ([], 0)
     assert len(await studies_with(nord.service, ACCESSION, "A1")) == 1
+
+
+def two_series(first, second, *, modality="CT"):
+    """Today's study, whose series have these values instead of Anna's."""
+    usual = ANNA | {"PatientID": "5", "StudyDate": strftime("%Y%m%d"), "Modality": "CT"}
+    return [
+        {"1": instance(f"1.2.{n}.1", study="1.2", series=f"1.2.{n}", **usual | values)}
+        for n, values in enumerate((first, second | {"Modality": modality}), 1)
+    ]
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"PatientName": "Mutser^Anna"},
+        {"PatientName": "Muster^Anne"},
+        {"PatientName": "Anna^Muster"},
+        {"PatientName": "Unknown"},
+        {"PatientBirthDate": "19000101"},
+    ],
+)
+async def test_staff_choose_the_value_that_was_fixed_between_two_series(nord, tmp_path, wrong):
+    for n, files in enumerate(two_series(wrong, {})):
+        await nord.take_in(tmp_path / str(n), files)
+    staff, path = await browser(nord.service, tmp_path), "/patients/1.2/correct?todo"
+    assert await listed(staff) == (["Two names or birth dates in one study"], 1)
+    choices = re.findall(r'name="choice" value="(\w+)"', (await staff.get(path)).body.decode())
+    right = Demographics(ANNA["PatientName"], ANNA["PatientBirthDate"], "5")
+    patients = sorted(nord.context.archive.patients_in_study("1.2"))
+    await staff.post(path, {"choice": choices[patients.index(right)], "confirmed": "yes"})
+    assert await listed(staff) == ([], 0)
+    (found,) = await studies_with(nord.service, PATIENT_ID, "5")
+    assert patient_of(found.record) == right
+
+
+@pytest.mark.parametrize(
+    ("other", "modality"),
+    [
+        ({"PatientName": "MUSTER^ANNA^^"}, "CT"),
+        ({"PatientName": "Muster^Anna^^Dr."}, "CT"),
+        ({"PatientName": "Muster Anna"}, "CT"),
+        ({"PatientName": "", "PatientBirthDate": "00000000"}, "CT"),
+        ({"PatientName": "Muster^A"}, "SR"),
+    ],
+)
+async def test_a_devices_way_of_writing_a_patient_is_no_work(nord, tmp_path, other, modality):
+    for n, files in enumerate(two_series({}, other, modality=modality)):
+        await nord.take_in(tmp_path / str(n), files)
+    assert await listed(await browser(nord.service, tmp_path)) == ([], 0)
 
 
 async def test_staff_choose_a_version(nord, tmp_path):

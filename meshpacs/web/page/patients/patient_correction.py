@@ -26,6 +26,7 @@ from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.parser import parse_query
 from meshpacs.web.page.todo.corrections import follow_correction, may_correct
+from meshpacs.web.page.todo.doubtful_patients import studies_with_changed_patient
 from meshpacs.web.page.view_base import (
     NeedsAdministrator,
     Views,
@@ -138,13 +139,14 @@ class PatientCorrectionViews(Views):
         )
 
     async def _choices(self, study: str) -> dict[str, Choice]:
-        """The patients of a study that is mixed or has two of one clinic's IDs; otherwise none."""
+        """The patients of a study if staff must choose one of them; otherwise none."""
         patients = self._node.patients
         has_other_parts = bool(self._node.context.seen_states.of(study))
         people = await patients.people_in(study, everywhere=has_other_parts)
         named = {patient for person in people for patient in person.study.patients}
         issuers = {person.patient.issuer for person in people}
-        if not (patients.is_mixed(named) or len(people) > len(issuers)):
+        has_two = patients.is_mixed(named) or len(people) > len(issuers)
+        if not (has_two or (named and await self._has_changed_patient(study))):
             return {}
         records = {patient_of(person.study.record): person.study.record for person in people}
         choices = {}
@@ -166,3 +168,7 @@ class PatientCorrectionViews(Views):
                 values=values,
             )
         return choices
+
+    async def _has_changed_patient(self, study: str) -> bool:
+        node = self._node
+        return study in await node.context.executor.read(studies_with_changed_patient, node)

@@ -1,17 +1,32 @@
-"""Finds the Patient IDs that this clinic has recently used for two different patients."""
+"""Finds this clinic's recent studies whose patient data disagree, within one or under one ID."""
 
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from itertools import combinations
 
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, STUDY_INSTANCE_UID, stripped_text
+from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
+    STUDY_INSTANCE_UID,
+    Record,
+    stripped_text,
+)
+from meshpacs.node.patients.person import patient_in
 from meshpacs.node.service import NodeService
 from meshpacs.query.mixed_studies import Decision, patient_of
+from meshpacs.query.name_likeness import Likeness, compare_parts, likeness
 from meshpacs.query.same_person import Demographics, Ids, compare, contradicts
 
 RECENT = timedelta(days=30)
 """Older doubts are not listed, or a migrated archive would bring those of many years."""
+
+_UNCHANGED_NAMES = (
+    Likeness.EQUAL,
+    Likeness.ONE_MISSING,
+    Likeness.BOTH_MISSING,
+    Likeness.SAME_PLACEHOLDER,
+    Likeness.TWO_PLACEHOLDERS,
+)
 
 
 class Doubt(Frozen):
@@ -24,9 +39,8 @@ class Doubt(Frozen):
 
 def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
     """The doubts about the studies that this clinic owns. For a worker thread."""
-    today = datetime.fromtimestamp(node.context.clock.wall_s(), UTC).astimezone().date()
     by_id: dict[str, dict[Demographics, str]] = {}
-    for record in node.context.archive.studies_with_shared_id(today - RECENT, today):
+    for record in node.context.archive.studies_with_shared_id(*_recent_days(node)):
         uid = stripped_text(record, STUDY_INSTANCE_UID)
         patient = patient_of(record)
         has_own_id = stripped_text(record, ISSUER_OF_PATIENT_ID) in ("", node.patients.own_issuer)
@@ -38,3 +52,30 @@ def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
             if is_undecided and newest[one] != newest[other] and contradicts(one, other):
                 may_be_same = not compare(one, other, Ids.ONE_ISSUER).is_other
                 yield Doubt((newest[one], newest[other]), may_be_same)
+
+
+def studies_with_changed_patient(node: NodeService) -> list[str]:
+    """The own studies in which the name or birth date changes. For a worker thread.
+
+    A search finds a study only by the values that came first, which are often the wrong ones.
+    """
+    rows = node.context.archive.studies_with_other_values(*_recent_days(node))
+    uids = {uid for uid, study, images in rows if _has_changed(study, images)}
+    return sorted(filter(node.ownership.owns, uids))
+
+
+def _has_changed(study: Record, images: Record) -> bool:
+    """Whether images have another name or birth date than their study, and not just less."""
+    listed = patient_in(study)
+    other = patient_in(images)
+    if other.birth_date not in ("", listed.birth_date):
+        return True
+    names = listed.patient_name, other.patient_name
+    if (alike := likeness(*names)) is Likeness.SPELLING:  # devices differ in titles and the like
+        return compare_parts(*names).are_swapped
+    return alike not in _UNCHANGED_NAMES
+
+
+def _recent_days(node: NodeService) -> tuple[date, date]:
+    today = datetime.fromtimestamp(node.context.clock.wall_s(), UTC).astimezone().date()
+    return today - RECENT, today

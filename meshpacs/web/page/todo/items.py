@@ -13,7 +13,11 @@ from meshpacs.node.corrections.disputed_studies import Dispute
 from meshpacs.node.rejections.rejections import RejectionView
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
 from meshpacs.web.page.settings.modalities import count_unapproved
-from meshpacs.web.page.todo.doubtful_patients import Doubt, doubtful_patients
+from meshpacs.web.page.todo.doubtful_patients import (
+    Doubt,
+    doubtful_patients,
+    studies_with_changed_patient,
+)
 from meshpacs.web.users import UserRole
 
 WAITING_KINDS = (
@@ -31,6 +35,8 @@ class Items(Frozen, kw_only=True):
 
     mixed: Sequence[str]
     disputes: Sequence[Dispute]
+    changed: Sequence[str]
+    """The studies of one person in which the name or birth date changes."""
     doubts: Sequence[Doubt]
     proposals: Sequence[Proposal]
     refused: Sequence[RefusedMessage]
@@ -46,8 +52,8 @@ class Items(Frozen, kw_only=True):
     @property
     def count(self) -> int:
         listed = (
-            self.mixed, self.disputes, self.doubts, self.proposals, self.refused, self.results,
-            self.conflicts, self.rejections, self.forwarding, self.problems,
+            self.mixed, self.disputes, self.changed, self.doubts, self.proposals, self.refused,
+            self.results, self.conflicts, self.rejections, self.forwarding, self.problems,
         )  # fmt: skip
         return sum(map(len, listed)) + sum(self.in_other_views.values())
 
@@ -57,8 +63,10 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
     read = node.context.executor.read
     archive = node.context.archive
     practice = await waiting.waiting(node, node.practice_software.hl7_senders)
+    mixed = await read(archive.split_studies.with_two_patients, node.patients.links.decision)
     items = Items(
-        mixed=await read(archive.split_studies.with_two_patients, node.patients.links.decision),
+        mixed=mixed,
+        changed=[uid for uid in await read(studies_with_changed_patient, node) if uid not in mixed],
         disputes=await node.corrections.disputes(),
         doubts=await read(lambda: [*doubtful_patients(node)]),
         proposals=practice.proposals,

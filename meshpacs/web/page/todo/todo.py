@@ -86,6 +86,7 @@ class ToDoViews(Views):
         names = self._node.names()
         uids = {
             *items.mixed[:SHOWN],
+            *items.changed[:SHOWN],
             *(dispute.study_uid for dispute in items.disputes[:SHOWN]),
             *(uid for doubt in items.doubts[:SHOWN] for uid in doubt.study_uids),
             *(rejection.study_uid for rejection in items.rejections[:SHOWN]),
