@@ -54,6 +54,7 @@ class DisputedStudies(Component):
 
     def __post_init__(self) -> None:
         self._disputes: dict[str, Dispute] = {}
+        self._checked_revision = self._store.table.revision
 
     def waiting(self) -> list[Dispute]:
         """The disputes that staff should look at, the newest first."""
@@ -97,6 +98,14 @@ class DisputedStudies(Component):
         """Forget the disputes of all other studies."""
         for study_uid in self._disputes.copy().keys() - study_uids:
             self._disputes.pop(study_uid, None)
+
+    async def check_again(self) -> None:
+        """Check the disputed studies if there are new notes: this clinic may have erased one."""
+        revision = self._store.table.revision
+        if revision != self._checked_revision:
+            for dispute in self._all():
+                await self._context.executor.read(self.check, dispute.study_uid)
+            self._checked_revision = revision
 
     def check(self, study_uid: str) -> None:
         """Compare this clinic's instances of a study with the notes. For worker threads."""
