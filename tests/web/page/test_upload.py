@@ -10,6 +10,7 @@ from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.web.users import UserRole
 from tests.archive.file_import.test_importer import directory
 from tests.mesh.fetching.fetch_nodes import instance
+from tests.node.stored_files import changed, store
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
@@ -120,3 +121,28 @@ async def test_other_files_are_left_out_and_broken_ones_refused_with_the_reason(
     cut = await _upload(browser, file[:-100], answer.json["answer"])
     assert cut.json["result"] == "refused"
     assert "ends too early" in cut.json["words"]
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize(
+    ("on_cd", "suggested"),
+    [
+        ({}, "South"),
+        ({"PatientID": "10"}, "Radiology"),
+        ({"PatientName": "Fremd^Karl"}, "Radiology"),
+    ],
+)
+async def test_the_member_that_has_the_patient_under_the_id_of_a_cd_is_suggested(
+    tmp_path, on_cd, suggested
+):
+    file = changed(
+        instance(1), PatientID="9", PatientBirthDate="19700214", InstitutionName="Radiology"
+    )
+    async with local_mesh(tmp_path) as mesh:
+        west = await mesh.founder("West", issuer="W")
+        south = await mesh.member("South", west, issuer="S")
+        await store(south, "CT1", file)
+        browser = Browser(west.service, tmp_path, UserRole.STAFF)
+        await browser.sign_in()
+        asked = await _upload(browser, changed(file, **on_cd))
+    assert f'name="issuer" value="{suggested}"' in asked.json["ask"]
