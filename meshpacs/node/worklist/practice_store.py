@@ -379,6 +379,10 @@ class PracticeStore(Component):
         """The orders with this Patient ID of any issuer, including cancelled ones."""
         return await self._select(PlacedOrder, "orders WHERE patient_id = ?", patient_id)
 
+    async def has_order_with_issuer(self, issuer: str) -> bool:
+        select = f"SELECT 1 FROM orders WHERE {_ISSUER} = ? LIMIT 1"
+        return bool(await self._rows(select, issuer))
+
     async def has_only_other_issuers(self, issuer: str) -> bool:
         """Whether there are orders, and none of them has this Issuer of Patient ID."""
         orders = "EXISTS (SELECT 1 FROM orders"

@@ -247,8 +247,7 @@ class Filing(Component):
             for message in await self.outbox.filed(study.uid)
         )
         is_known = bool(await self._as_ordered(patient))
-        members = {*self._context.issuers().values()} - {"", self._node.patients.own_issuer}
-        if people[0].issuer in members and not (is_ordered or is_known):
+        if people[0].issuer in self._members_issuers() and not (is_ordered or is_known):
             return charts.ID_OF_A_MEMBER  # not even staff may send it
         former = await former_patients(self._context, study.records[0])
         has_own_id = is_ordered or any(person.number != patient.number for person in former)
@@ -299,12 +298,20 @@ class Filing(Component):
             for match in found
             if stripped_text(match.record, STUDY_INSTANCE_UID) != study.uid
         }
-        # An ID of another issuer casts no doubt on an examination of this clinic.
-        return {
-            other
-            for other in others
-            if is_from_elsewhere or not await self._has_foreign_issuer(other)
-        }
+        return {other for other in others if is_from_elsewhere or await self._may_be_ours(other)}
+
+    async def _may_be_ours(self, patient: StudyPatient) -> bool:
+        """Whether a Patient ID may be this clinic's. Others cast no doubt on its examinations.
+
+        A member's issuer is foreign even without any order, unless the practice software uses it.
+        """
+        if patient.issuer in self._members_issuers():
+            return await self._node.practice_store.has_order_with_issuer(patient.issuer)
+        return not await self._has_foreign_issuer(patient)
+
+    def _members_issuers(self) -> set[str]:
+        """The issuers of the members that do not share this clinic's Patient IDs."""
+        return {*self._context.issuers().values()} - {"", self._node.patients.own_issuer}
 
     def _may_be_nickname(self, one: StudyPatient, other: StudyPatient) -> bool:
         """Whether only the given names differ, and staff have not rejected the match."""

@@ -5,7 +5,14 @@ import pytest
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID
 from meshpacs.features.practice_software.model.charts import ID_IS_FREE, OTHER_GIVEN_NAME
 from tests.dicom.scp.dates import today
-from tests.features.practice_software.results.practice import Practice, practice_at, send_first
+from tests.features.practice_software.results.practice import (
+    Practice,
+    image,
+    practice_at,
+    send_first,
+    sent,
+)
+from tests.node.rejections.sent_files import send
 from tests.node.whole_nodes import local_mesh
 from tests.patient_pairs import PAIRS, keywords
 
@@ -102,3 +109,23 @@ async def test_a_result_with_a_shared_id_says_when_that_has_ended_and_waits_for_
         await practice.settle()
         assert [each.reason for each in await practice.results.unsent()] == [ID_IS_FREE]
         assert (await send_first(practice), len(practice.messages)) == ([], 1)
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize(("issuer", "is_sent"), [("SUED", True), ("NORD", False), ("RIS", False)])
+async def test_a_members_cd_holds_back_no_result_of_a_clinic_without_orders(
+    tmp_path, issuer, is_sent
+):
+    """An unknown issuer may be that of the practice software."""
+    (tmp_path / "gdt").mkdir()
+    async with local_mesh(tmp_path) as mesh:
+        practice = Practice(await mesh.founder(issuer="NORD"), tmp_path / "gdt")
+        await mesh.member("Sued", practice.node, issuer="SUED")
+        await practice.start()
+        await practice.listen()
+        stranger = {"PatientName": "Fremd^Karl", "PatientBirthDate": "19400101"}
+        on_cd = image("1.1", StudyDate="20190101", IssuerOfPatientID=issuer, **stranger)
+        await send(practice.node, on_cd, title="")
+        await practice.store("1.2", StudyDate=today())
+        await practice.settle()
+        assert sent(practice, "PID", 5) == ["Müller"] * is_sent
