@@ -4,7 +4,7 @@ from functools import partial
 from typing import NamedTuple
 
 from meshpacs.archive.writers.instance_writer import HeaderChange, InstanceWriter
-from meshpacs.common.errors import Refused
+from meshpacs.common.errors import Reason, Refused
 from meshpacs.dataset.byte_stream import window_for
 from meshpacs.transcoding import relabelling
 from meshpacs.transcoding.relabelling import Kinship
@@ -46,3 +46,12 @@ def relabelling_of(writer: InstanceWriter, *, has_local_ids: bool = False) -> Re
     issuer = relabelling.original_issuer(window(), syntax, record) or UNKNOWN_ISSUER
     undo = partial(relabelling.restored, header=record)
     return Returned(undo, kinship is Kinship.SAME, issuer, partial(undo, issuer=issuer))
+
+
+def withdrawn_prior() -> Refused:
+    """The refusal of an uploaded or imported prior that its owner has erased or restricted."""
+    return Refused(
+        Reason.MISMATCH,
+        "The clinic that owns this prior has erased or restricted it.",
+        "If you need it, ask that clinic.",
+    )
