@@ -1,6 +1,6 @@
 """`NodeService`: the core of a running node, as servers, commands and features use it."""
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -8,7 +8,8 @@ from typing import Protocol
 
 import trio
 
-from meshpacs.archive.file_import.importer import Importer, RunningImport
+from meshpacs.archive.file_import.importer import Importer, Intercept, RunningImport
+from meshpacs.archive.file_import.views import ImportSummary
 from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.writer import StoreResult
 from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance, InstanceWriter
@@ -18,16 +19,20 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry, InstanceReference
 from meshpacs.common.logger import log
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.common.workers import logged
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.config import Value
 from meshpacs.node.core.config_change import Prepare, change_settings
 from meshpacs.node.core.config_file import ConfigView
+from meshpacs.node.incoming.file_patients import FileStudy
+from meshpacs.node.incoming.foreign_ids import ForeignIds, IdUse
 from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.network import Network
 from meshpacs.node.parts import NodeParts, Stores
 from meshpacs.node.replication.intervals import Intervals
+from meshpacs.transcoding.patient_issuer import issuer_to_add
 
 IMPORTS = 2
 """Imports that run at the same time. Each has threads of its own."""
@@ -181,23 +186,56 @@ class NodeService(NodeParts):
         """
         return await self.context.executor.run_in_store_thread(work)
 
+    async def id_use(self, study: FileStudy) -> IdUse:
+        """What the Patient ID of a file to import means at this clinic."""
+        foreign_ids = ForeignIds(self.context.archive, self.context.config.config.issuer)
+        return await self.context.executor.read(foreign_ids.use_of, study)
+
     @asynccontextmanager
     async def import_paths(
-        self, paths: Sequence[Path], *, issuer: str = ""
+        self,
+        paths: Sequence[Path],
+        *,
+        issuer: str = "",
+        is_batch: bool = False,
+        reported: Collection[str] = (),
     ) -> AsyncIterator[RunningImport]:
         """Import files, folders, zip files and DICOMDIR media.
 
-        `issuer` is another clinic, for Patient IDs without an issuer. Leaving the context stops the
-        import between two files.
+        `issuer` is the clinic that issued the Patient IDs without an issuer. Leaving the context
+        stops the import between two files. `is_batch` says that the files are only a part of an
+        import, which its sender has checked; `reported` is then as in `ForeignIds`.
+
+        Raises:
+            LocalFault: no issuer is given for a foreign CD; see `incoming/foreign_ids.py`.
         """
+        archive = self.context.archive
+        own_issuer = self.context.config.config.issuer
+        added_issuer = issuer_to_add(issuer, own_issuer)
         async with self._imports:
-            archive = self.context.archive
+            foreign_ids = ForeignIds(archive, own_issuer, reported)
+            if not (issuer or is_batch):
+                await trio.to_thread.run_sync(
+                    foreign_ids.check, paths, self.context.home.folder, abandon_on_cancel=True
+                )
             old_homes = self.old_home_import()
-            intercept = partial(self.additions.intercept_import, trio.lowlevel.current_trio_token())
+            token = trio.lowlevel.current_trio_token()
+            intercept: Intercept = partial(self.additions.intercept_import, token)
+            if not issuer:
+                intercept = foreign_ids.watching(intercept)
             source = Importer(
-                archive, paths, issuer=issuer, screen=old_homes.screen, intercept=intercept
+                archive, paths, issuer=added_issuer, screen=old_homes.screen, intercept=intercept
             )
-            importing = RunningImport(source, lambda: (old_homes.restricted, old_homes.opted_out))
+
+            def completed(summary: ImportSummary) -> ImportSummary:
+                return replace(
+                    summary,
+                    restricted=old_homes.restricted,
+                    opted_out=old_homes.opted_out,
+                    foreign_studies=foreign_ids.found,
+                )
+
+            importing = RunningImport(source, completed)
             try:
                 yield importing
                 with logged("corrections_stopped"):

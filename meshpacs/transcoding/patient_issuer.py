@@ -200,6 +200,15 @@ def checked_issuer(name: str, own: str) -> str:
     return issuer
 
 
+def issuer_to_add(name: str, own: str) -> str:
+    """The issuer that an import adds if staff name a clinic; empty for this clinic, or for none.
+
+    Raises:
+        LocalFault: see `checked_issuer`.
+    """
+    return "" if name in ("", own) else checked_issuer(name, own)
+
+
 def plain_issuer(name: str) -> str:
     """A clinic's name in ASCII, which all character sets have."""
     letters = unicodedata.normalize("NFKD", name.translate(_GERMAN)).encode("ascii", "ignore")

@@ -1,6 +1,6 @@
 """Routes of the admin API that carry files: imports, exports and attachments."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -15,9 +15,9 @@ from meshpacs.features.export.packing import Write, add_file, tar_stream
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
+from meshpacs.node.incoming.file_patients import FileStudy
 from meshpacs.node.incoming.receiver import TemporaryFile
 from meshpacs.node.incoming.views import InstanceNotStored
-from meshpacs.transcoding.patient_issuer import checked_issuer
 from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.studies.export import index_writer
 from meshpacs.web.page.texts import languages, texts_in
@@ -30,16 +30,34 @@ ROUTES = Routes()
 async def _import(
     node: WholeNode, send: SendEvents, *, paths: tuple[str, ...], issuer: str = ""
 ) -> object:
-    """`issuer` is the other clinic that issued Patient IDs which lack an issuer."""
+    """`issuer` is the clinic that issued Patient IDs which lack an issuer. Without it, one
+    patient's files are refused if a study is `foreign`; a larger import lists `foreign_studies`.
+    """
     return await _import_paths(node, send, [absolute_path(path) for path in paths], issuer)
 
 
+@ROUTES.add("POST /v1/import/check")
+async def _check_import(node: WholeNode, *, study: FileStudy) -> object:
+    """Returns the `use` of a file's Patient ID here: `harmless`; `shared` if it is only another
+    person's; `foreign` if the study is also new, without an issuer, and of another institution.
+    """
+    return {"use": await node.id_use(study), "own_issuer": node.patients.own_issuer}
+
+
 async def _import_paths(
-    node: WholeNode, send: SendEvents, paths: Sequence[Path], issuer: str, prefix: str = ""
+    node: WholeNode,
+    send: SendEvents,
+    paths: Sequence[Path],
+    issuer: str,
+    *,
+    prefix: str = "",
+    is_batch: bool = False,
+    reported: Collection[str] = (),
 ) -> object:
     """Import files, and send an event for each. `prefix` is removed from the names in events."""
-    issuer = issuer and checked_issuer(issuer, node.patients.own_issuer)
-    async with node.import_paths(paths, issuer=issuer) as importing:
+    async with node.import_paths(
+        paths, issuer=issuer, is_batch=is_batch, reported=reported
+    ) as importing:
         async for outcomes in importing:
             events = (
                 {"event": "file", **to_json(outcome), "name": outcome.name.removeprefix(prefix)}
@@ -51,10 +69,23 @@ async def _import_paths(
 
 @ROUTES.add("POST /v1/import/files", last_event="imported", upload=uploaded_file)
 async def _import_files(
-    node: WholeNode, send: SendEvents, upload: TemporaryFile, *, issuer: str = ""
+    node: WholeNode,
+    send: SendEvents,
+    upload: TemporaryFile,
+    *,
+    issuer: str = "",
+    reported: str = "",
 ) -> object:
-    """The body is a zip of files that the node cannot open itself. Events use the zip's names."""
-    return await _import_paths(node, send, [upload.path], issuer, f"{upload.path}!")
+    """The body is a zip of files that the node cannot open itself. Events use the zip's names.
+
+    It may be one batch of an import, so `foreign_studies` are listed, and not refused. `reported`
+    has the UIDs of those in earlier batches, separated by commas.
+    """
+    prefix = f"{upload.path}!"
+    uids = reported.split(",")
+    return await _import_paths(
+        node, send, [upload.path], issuer, prefix=prefix, is_batch=True, reported=uids
+    )
 
 
 @ROUTES.add("POST /v1/store", last_event="stored", upload=uploaded_file)

@@ -614,7 +614,7 @@ class FakeNodeService:
 
     @asynccontextmanager
     async def import_paths(
-        self, paths: Sequence[Path], *, issuer: str = ""
+        self, paths: Sequence[Path], **_options: object
     ) -> AsyncIterator[FakeImporting]:
         self._remember("import", tuple(paths))
         try:

@@ -20,7 +20,7 @@ from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused, Unavailable
 from meshpacs.common.ids import Digest
-from meshpacs.common.structs import Frozen, Mutable, replace
+from meshpacs.common.structs import Frozen, Mutable
 
 WORKERS = 4
 """The number of threads of one import.
@@ -308,20 +308,18 @@ class RunningImport:
     """An import that runs in worker threads, group by group, for a trio task."""
 
     def __init__(
-        self, source: Importer, adopted: Callable[[], tuple[int | None, int]] = lambda: (None, 0)
+        self, source: Importer, completed: Callable[[ImportSummary], ImportSummary]
     ) -> None:
-        """The import starts when it is iterated. `adopted` counts restrictions and opt-outs."""
+        """The import starts when it is iterated. `completed` adds what only the node knows."""
         self._source = source
-        self._adopted = adopted
+        self._completed = completed
         self._groups: Generator[Sequence[ImportedFile]] | None = None
         self._finished = False
 
     @property
     def summary(self) -> ImportSummary:
         """Counts of the files so far, by outcome."""
-        summary = summary_of(self._source.tally, finished=self._finished)
-        restricted, opted_out = self._adopted()
-        return replace(summary, restricted=restricted, opted_out=opted_out)
+        return self._completed(summary_of(self._source.tally, finished=self._finished))
 
     def __aiter__(self) -> AsyncIterator[Sequence[ImportOutcome]]:
         """The outcome of each file, in groups; see `Importer.groups`."""

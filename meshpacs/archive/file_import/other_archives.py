@@ -33,6 +33,11 @@ def is_home(folder: Path) -> bool:
         return False
 
 
+def is_temporary(path: Path) -> bool:
+    """Whether a path is in a temporary archive, which has what `dicom get` has retrieved."""
+    return any(part.startswith(TEMPORARY) for part in path.parts)
+
+
 class ArchiveFiles:
     """Recognizes files of other nodes' archives during one import."""
 
@@ -47,7 +52,7 @@ class ArchiveFiles:
         if (found := self._find_home(path.parent)) is not None:
             home, kind = found
             return ArchiveFile(name, None if (home / HOME_FILE).exists() else home, kind)
-        if name is None or any(part.startswith(TEMPORARY) for part in path.parts):
+        if name is None or is_temporary(path):
             return None
         return ArchiveFile(name)
 

@@ -33,6 +33,14 @@ class ImportOutcome(Frozen):
     """Whether the file is a DICOMDIR that lists missing files. `reason` says how many."""
 
 
+class ForeignStudy(Frozen):
+    """A study of another institution, stored under a Patient ID that is another person's here."""
+
+    study_uid: str
+    patient_id: str
+    institution: str
+
+
 class ImportSummary(Frozen):
     """Counts of an import so far. The last summary has `finished`."""
 
@@ -50,3 +58,4 @@ class ImportSummary(Frozen):
     restricted: int | None = None
     """Restricted patients that were taken over from old homes; None if there was no old home."""
     opted_out: int = 0
+    foreign_studies: tuple[ForeignStudy, ...] = ()

@@ -1,7 +1,7 @@
 """`meshpacs import`: imports files through the running node, or in this process if none runs."""
 
 import json
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -30,6 +30,9 @@ CONFLICT = (
 COUNTS = ("seen", "stored", "unchanged", "conflicts", "refused", "skipped", "left_out", "bytes")
 """Keys of an import's summary that are numbers."""
 
+RECALLED_STUDIES = 30
+"""The most foreign studies of earlier batches that a request names, so that its URL stays short."""
+
 
 @caller_command(name="import")
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True))
@@ -38,7 +41,8 @@ COUNTS = ("seen", "stored", "unchanged", "conflicts", "refused", "skipped", "lef
     default="",
     metavar="CLINIC",
     help="The Issuer of Patient ID, if the images name none. Use this for CDs of other clinics: "
-    "their Patient IDs can be those of other patients here.",
+    "their Patient IDs can be those of other patients here. This clinic's own issuer says that the "
+    "IDs are its own.",
 )
 def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     """Add images from files, folders, zip files and DICOM CDs to the archive.
@@ -48,6 +52,9 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     Finds DICOM files regardless of their names. Can be interrupted and repeated: images that are
     already here are not stored again. Also reads Orthanc's storage folder, compressed or not. Exits
     with 1 if it found no instance, or if a file was refused or differs from the stored one.
+
+    One patient's images from another institution need --issuer if their Patient ID is another
+    person's here. A larger import stores such studies, and names them.
 
     From a clinic's old home or its backup, erasures, restrictions and corrections are kept. From an
     export, the decisions in decisions.csv are imported; such a table can also be named alone.
@@ -209,8 +216,10 @@ def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, N
     from meshpacs.node.incoming.tar_import import FilePacker, Package
 
     client = Client(home)
+    if not issuer:
+        _refuse_foreign_cd(client, paths, home)
     counts = dict.fromkeys(COUNTS, 0)
-    route = f"/v1/import/files?{urlencode({'issuer': issuer})}"
+    foreign: list[Json] = []
     with FilePacker(paths, home.folder) as packer:
         for found in packer:
             if not isinstance(found, Package):
@@ -219,18 +228,45 @@ def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, N
                 yield {"event": "file", **to_json(found)}
                 continue
             try:
-                for event in client.lines(route, found):
+                for event in client.lines(_batch_route(issuer, foreign), found):
                     if event["event"] == "file":
                         yield event | {"name": found.names[int(event["name"])]}
                     else:
                         counts = {key: counts[key] + event.get(key, 0) for key in COUNTS}
+                        foreign += event.get("foreign_studies", ())
             except Refused as refusal:
                 counts["seen"] += 1
                 counts["refused"] += 1
                 reason = f"{refusal.what} {refusal.mend}".strip()
                 event = {"name": found.names[0], "taken": "refused", "reason": reason}
                 yield {"event": "file", **event, "size_bytes": 0}
-    yield {"event": "imported", **counts, "finished": True}
+    yield {"event": "imported", **counts, "finished": True, "foreign_studies": foreign}
+
+
+def _batch_route(issuer: str, foreign: list[Json]) -> str:
+    query = {"issuer": issuer}
+    if foreign:  # a node before 0.9.0 reports none, and would refuse the parameter
+        query["reported"] = ",".join(study["study_uid"] for study in foreign[-RECALLED_STUDIES:])
+    return f"/v1/import/files?{urlencode(query)}"
+
+
+def _refuse_foreign_cd(client: Client, paths: list[Path], home: Home) -> None:
+    """Check the whole import here, as the node sees only one batch at a time."""
+    from meshpacs.node.core.view_json import to_json
+    from meshpacs.node.incoming.file_patients import FileStudy, studies_in
+    from meshpacs.node.incoming.foreign_ids import IdUse, may_be_cd, refuse_foreign_cd
+
+    answer: Json = {}
+
+    def use_of(study: FileStudy) -> IdUse:
+        try:
+            answer.update(client.post("/v1/import/check", {"study": to_json(study)}))
+        except LocalFault:  # a node before 0.9.0 lacks the route; the import reports other faults
+            return IdUse.HARMLESS
+        return IdUse(answer["use"])
+
+    if may_be_cd(paths, home.folder):
+        refuse_foreign_cd(studies_in(paths), use_of, lambda: answer["own_issuer"])
 
 
 def _offline_events(importing: "OfflineImport", home: Home) -> Iterator[Json]:
@@ -325,3 +361,17 @@ def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
     if opted_out := summary.get("opted_out"):
         yield f"{plural(opted_out, 'opt-out')} imported: check `meshpacs patient opt-out --list`."
     yield from listed([f"{file['name']}: {file['reason'] or CONFLICT}" for file in not_stored])
+    yield from _foreign_lines(summary.get("foreign_studies", ()))
+
+
+def _foreign_lines(studies: Sequence[Json]) -> Lines:
+    if not studies:
+        return
+    yield Line(
+        "These studies of other institutions were stored under a Patient ID that belongs to "
+        "another person here. Give each its issuer with "
+        "`meshpacs correct STUDY_UID --patient-id 'ID^^^ISSUER'`:",
+        "yellow",
+    )
+    entry = "{study_uid}: Patient ID {patient_id}, from {institution}"
+    yield from listed([entry.format_map(study) for study in studies])

@@ -6,7 +6,7 @@ from meshpacs.features.export.archive_export import ArchiveExport, Node
 from meshpacs.features.export.views import ArchiveExportView
 from meshpacs.node.core.routes import Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
-from meshpacs.transcoding.patient_issuer import checked_issuer
+from meshpacs.transcoding.patient_issuer import issuer_to_add
 
 ROUTES = Routes()
 
@@ -47,7 +47,7 @@ async def _import_decisions(
     Patient ID is another person's here have a reason; `originals`, `without_studies` and `growth`
     then say which Patient IDs have no study, and what the rows would add to each limited list.
     """
-    issuer = issuer and checked_issuer(issuer, node.context.config.config.issuer)
+    issuer = issuer and issuer_to_add(issuer, node.context.config.config.issuer)
     if check:
         return await node.exported_decisions.check(rows, issuer)
     return {"reasons": await node.exported_decisions.take_over(rows, issuer, is_named=named)}

@@ -1,16 +1,50 @@
-"""Inspects files before they are imported: their Patient IDs, and the entries of a DICOMDIR."""
+"""Inspects files before they are imported: their patients, and the entries of a DICOMDIR."""
 
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from meshpacs.archive.file_import.media_reader import Media, MediaFile, read_directory
 from meshpacs.common.errors import Refused
 from meshpacs.common.limits import MAX_FILE_META_BYTES
-from meshpacs.dataset.attributes import PATIENT_ID, stripped_text
+from meshpacs.common.structs import Frozen
+from meshpacs.dataset import attributes
+from meshpacs.dataset.attributes import Record, stripped_text
 from meshpacs.dataset.byte_stream import window_for
 from meshpacs.dataset.header_scanner import ScannerUpToPixels
 from meshpacs.dataset.part10 import file_meta_of
+from meshpacs.transcoding.patient_issuer import BIRTH_DATE, INSTITUTION
+
+WANTED = {
+    INSTITUTION: "LO",
+    attributes.PATIENT_NAME: "PN",
+    attributes.PATIENT_ID: "LO",
+    attributes.ISSUER_OF_PATIENT_ID: "LO",
+    BIRTH_DATE: "DA",
+    attributes.STUDY_INSTANCE_UID: "UI",
+}
+
+
+class FileStudy(Frozen):
+    """A study as one file describes it. It is a `Patient` of `query/same_person.py`."""
+
+    study_uid: str
+    number: str
+    issuer: str
+    patient_name: str
+    birth_date: str
+    institution: str
+
+
+def study_in(record: Record) -> FileStudy:
+    return FileStudy(
+        study_uid=stripped_text(record, attributes.STUDY_INSTANCE_UID),
+        number=stripped_text(record, attributes.PATIENT_ID),
+        issuer=stripped_text(record, attributes.ISSUER_OF_PATIENT_ID),
+        patient_name=stripped_text(record, attributes.PATIENT_NAME),
+        birth_date=stripped_text(record, BIRTH_DATE),
+        institution=stripped_text(record, INSTITUTION),
+    )
 
 
 def listed_files(directory: Path) -> list[str]:
@@ -21,16 +55,21 @@ def listed_files(directory: Path) -> list[str]:
 
 def patient_ids_in(paths: Iterable[Path]) -> set[str]:
     """The Patient IDs in files, folders and zip files. The import reports the unreadable ones."""
-    found = set()
-    with Media() as media:
+    return {study.number for study in studies_in(paths)}
+
+
+def studies_in(
+    paths: Iterable[Path], codec: str = "latin_1", avoid: Path | None = None
+) -> Generator[FileStudy]:
+    """The study of each readable file. `codec` is for undeclared text; `avoid` is as in `Media`."""
+    with Media(avoid) as media:
         for file in media.find(paths):
             if isinstance(file, MediaFile):
                 with suppress(Refused):
-                    found.add(_patient_id(file))
-    return found
+                    yield _study(file, codec)
 
 
-def _patient_id(file: MediaFile) -> str:
+def _study(file: MediaFile, codec: str) -> FileStudy:
     chunks = file.chunks()
     head = bytearray()
 
@@ -45,5 +84,4 @@ def _patient_id(file: MediaFile) -> str:
         lambda offset, count: read(meta.offset + offset, count),
         file.size_bytes - meta.offset,
     )
-    record = ScannerUpToPixels(window, "latin_1").run({PATIENT_ID: "LO"}, meta.transfer_syntax)
-    return stripped_text(record, PATIENT_ID)
+    return study_in(ScannerUpToPixels(window, codec).run(WANTED, meta.transfer_syntax))

@@ -23,14 +23,16 @@ from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance, I
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused
 from meshpacs.common.sqlite_library import check_sqlite
+from meshpacs.common.structs import replace
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity
+from meshpacs.node.incoming.foreign_ids import ForeignIds
 from meshpacs.node.incoming.offline_priors import OfflinePriors
 from meshpacs.node.incoming.relabelled import relabelling_of
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored, NotStoredReason
-from meshpacs.transcoding.patient_issuer import checked_issuer
+from meshpacs.transcoding.patient_issuer import issuer_to_add
 
 BUFFER_BYTES = 1024 * 1024
 """Bytes collected before a thread writes them. Measured: a thread switch takes 0.1 ms, hashing and
@@ -282,10 +284,20 @@ def _why(fault: MeshError) -> NotStoredReason:
 class OfflineImport:
     """An import without a running node. Iterating yields one outcome for each file."""
 
-    def __init__(self, archive: Archive, paths: Sequence[Path], issuer: str, home: Home) -> None:
+    def __init__(
+        self, archive: Archive, paths: Sequence[Path], home: Home, *, issuer: str, own_issuer: str
+    ) -> None:
+        self._foreign_ids = ForeignIds(archive, own_issuer)
         self._import = Importer(
-            archive, paths, issuer=issuer, screen=self._screen, intercept=self._intercept
+            archive,
+            paths,
+            issuer=issuer_to_add(issuer, own_issuer),
+            screen=self._screen,
+            intercept=self._intercept if issuer else self._foreign_ids.watching(self._intercept),
         )
+        self._paths = paths
+        self._home = home
+        self._has_issuer = bool(issuer)
         self._archive = archive
         self._node = cache(lambda: read_identity(home).node)
         self._priors = cache(lambda: OfflinePriors(archive, home))
@@ -321,10 +333,17 @@ class OfflineImport:
     @property
     def summary(self) -> ImportSummary:
         """Counts of the files so far, by outcome."""
-        return summary_of(self._import.tally, finished=self._finished)
+        summary = summary_of(self._import.tally, finished=self._finished)
+        return replace(summary, foreign_studies=self._foreign_ids.found)
 
     def __iter__(self) -> Iterator[ImportOutcome]:
-        """One outcome for each file, in the order in which they are finished."""
+        """One outcome for each file, in the order in which they are finished.
+
+        Raises:
+            LocalFault: no issuer is given for a foreign CD; see `foreign_ids.py`.
+        """
+        if not self._has_issuer:
+            self._foreign_ids.check(self._paths, self._home.folder)
         with closing(self._import.groups()) as groups:
             for group in groups:
                 yield from map(outcome_of, group)
@@ -355,7 +374,7 @@ def import_offline(home: Home, paths: Sequence[Path], issuer: str = "") -> Itera
             check=False,
         ) as archive,
     ):
-        yield OfflineImport(archive, paths, issuer and checked_issuer(issuer, config.issuer), home)
+        yield OfflineImport(archive, paths, home, issuer=issuer, own_issuer=config.issuer)
 
 
 class TemporaryArchive:
