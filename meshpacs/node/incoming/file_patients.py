@@ -5,8 +5,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshpacs.archive.file_import.media_reader import Media, MediaFile, read_directory
-from meshpacs.common.errors import Refused
-from meshpacs.common.limits import MAX_FILE_META_BYTES
+from meshpacs.common.errors import Reason, Refused
+from meshpacs.common.limits import MAX_FILE_META_BYTES, MAX_HEADER_BYTES
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Record, stripped_text
@@ -74,6 +74,8 @@ def _study(file: MediaFile, codec: str) -> FileStudy:
     head = bytearray()
 
     def read(offset: int, count: int) -> bytes:
+        if offset > MAX_HEADER_BYTES:  # all bytes before the offset would be kept in memory
+            raise Refused(Reason.TOO_LARGE, "The header is too large.")
         while len(head) < offset + count and (chunk := next(chunks, b"")):
             head.extend(chunk)
         return bytes(head[offset : offset + count])

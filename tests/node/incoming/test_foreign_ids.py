@@ -185,3 +185,10 @@ async def test_a_service_without_the_check_imports_as_before(west, tmp_path, mon
     async with importing(west, "service", monkeypatch) as command:
         result = await command(written(tmp_path / "cd", image("1.2", **OLGA)))
     assert "1 instance stored" in result.stdout
+
+
+async def test_the_check_keeps_no_huge_header_in_memory(west, tmp_path, monkeypatch):
+    monkeypatch.setattr(file_patients, "MAX_HEADER_BYTES", 100_000)
+    huge = image("1.2", EncapsulatedDocument=bytes(3_000_000), **OLGA)
+    summary = await west.take_in(tmp_path / "cd", {"1": huge})
+    assert (summary.stored, len(summary.foreign_studies)) == (1, 1)
