@@ -13,7 +13,7 @@ from meshpacs.archive.index.stored_corrections import MOST_RULES, Rule, read_rul
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
 from meshpacs.mesh.fetching.manifest import Manifest, shares
-from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
+from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, SignedNote, origin_of, parts_of
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.store import NoteStore
 
@@ -73,11 +73,32 @@ def binding_rules(
     owners = {ownership.owner_of(origin) for origin in (node, *origins)} - co_owners.keys()
     # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
     are_unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
-    return [
+    found = [
         SignedRule(signed, rule)
         for signed, rule in rules_in_force(store, study_uid, owners)
         if are_unknown or signed.by_founder or signing_owner(ownership, signed) in owners
     ]
+    # An erased part leaves its manifest, which then no longer shows that it was a co-owner's.
+    left_over = [one for one in found if _is_for_erased_part(store, ownership, one.signed)]
+    if left_over and ownership.owns(study_uid):
+        in_use = archive.correction(study_uid)
+        return [one for one in found if one not in left_over or one.rule in in_use]
+    return found
+
+
+def _is_for_erased_part(store: NoteStore, ownership: Ownership, signed: SignedNote) -> bool:
+    """Whether another issuer has signed a correction, and then erased all that it owned."""
+    owner = signing_owner(ownership, signed)
+    if owner is None or ownership.shares_patients(owner):
+        return False
+    erasures = (one.note for one in store.table.notes.erasures(signed.note.about))
+    return any(
+        note.act in ERASURES
+        and not parts_of(note)
+        and ownership.owner_of(origin_of(note)) == owner
+        and note.at_s >= signed.note.at_s
+        for note in erasures
+    )
 
 
 def use_notes(

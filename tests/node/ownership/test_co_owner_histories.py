@@ -3,7 +3,10 @@
 import pytest
 
 from meshpacs.dataset.attributes import PATIENT_ID
-from tests.node.ownership.test_co_owners import IMAGES, correct, exchange, settle, two_owners
+from tests.mesh.fetching.fetch_nodes import STUDY
+from tests.node.erasure.erasing_nodes import pass_a_week
+from tests.node.ownership.test_co_owners import IMAGES, LATE, correct, exchange, settle, two_owners
+from tests.node.stored_files import store
 from tests.node.test_additions import shown
 from tests.node.whole_nodes import local_mesh
 
@@ -22,3 +25,17 @@ async def test_an_owner_neither_relies_on_nor_ends_an_unknown_co_owners_note(tmp
         await exchange(one, other)
         await settle(other, one)
         assert (shown(one, PATIENT_ID), shown(other, PATIENT_ID)) == ({"8"}, {"7"})
+
+
+async def test_a_co_owners_correction_stays_out_after_its_erasure(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path) as mesh:
+        south, west = await two_owners(mesh, IMAGES)
+        await exchange(south, west)
+        await correct(west, {PATIENT_ID: "4711"}, south)
+        await west.service.erasures.erase(STUDY, "other", confirmed=True)
+        await pass_a_week(west, monkeypatch)
+        await store(west, "CT1", LATE)
+        await exchange(south)
+        await settle(west, south)
+        assert not south.service.ownership.co_owners(STUDY)
+        assert shown(south, PATIENT_ID) == {"7"}
