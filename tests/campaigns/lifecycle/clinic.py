@@ -42,7 +42,15 @@ from meshpacs.web.tokens import TokenFile
 from meshpacs.web.users import UserFile
 from tests.campaigns.lifecycle.bucket import ClinicBucket
 from tests.campaigns.lifecycle.hosts import Host, Simulation, on, with_threads
-from tests.campaigns.lifecycle.images import NOTE_SERIES, Image, image_of, images_in, study_uid
+from tests.campaigns.lifecycle.images import (
+    NOTE_SERIES,
+    Image,
+    Version,
+    image_of,
+    images_in,
+    study_uid,
+    versions_in,
+)
 
 Json = dict[str, Any]
 
@@ -285,6 +293,11 @@ class Clinic:
                     found[path] = images
                     self.simulation.stamp(path)
         return found
+
+    def versions(self) -> set[Version]:
+        """The versions of which its archive has an undamaged file, active or not."""
+        files = (Path(path).read_bytes() for path in self.files(self.home.archive))
+        return set().union(*map(versions_in, files), self.bucket.versions() if self.bucket else ())
 
 
 def _small_files(folder: str, used: set[str]) -> Iterator[str]:

@@ -8,6 +8,7 @@ from tests.campaigns.lifecycle.images import (
     ATTACHMENT_SERIES,
     REPORT_SERIES,
     Image,
+    Version,
     image_file,
     other_id,
     rejection_note,
@@ -17,6 +18,7 @@ from tests.campaigns.lifecycle.model import Receipt
 from tests.campaigns.lifecycle.reading import is_open
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import has_command, needs, step
+from tests.campaigns.lifecycle.versions import has_only_own_correction, note_corrected, note_open
 from tests.campaigns.lifecycle.world import SETTLE_S, Rule, World
 
 SINGLE = "single images"
@@ -61,6 +63,15 @@ async def receive_too(world: World, clinic: Clinic, study: int) -> None:
     await _store(world, clinic, _images(world, study))
 
 
+@step(3)
+async def receive_with_other_id(world: World, clinic: Clinic, study: int) -> None:
+    """A second clinic imports a CD, and gives it the same person's other Patient ID."""
+    images = _images(world, study)
+    needs(clinic not in world.model.owners(study))
+    world.renumbered |= {(clinic, image) for image in images}
+    await _store(world, clinic, images)
+
+
 @step(1)
 async def add_report(world: World, clinic: Clinic, study: int) -> None:
     """Any clinic adds a series to a study."""
@@ -96,10 +107,22 @@ def _may_seem_older_than_erasure(world: World, clinic: Clinic, image: Image) -> 
     return is_forgotten and bool(world.model.decisions("set clock", by=clinic))
 
 
+def _conflicts_with_copy(world: World, clinic: Clinic, version: Version) -> bool:
+    """Whether a clinic has another owner's version. Then staff decide, and it owns nothing new."""
+    model, image = world.model, version.image
+    if any(each.image == image for each in model.in_force(clinic)):
+        return False
+    others = (each for each in model.of(image) if each.owner is not clinic)
+    differs = any(each.sent_as - {version.patient} for each in others)
+    is_imported = any(imported == image for _, imported in world.renumbered)
+    seen = world.seen[clinic]
+    return is_imported and differs and (image in seen.shown or image in seen.stored)
+
+
 async def _store(world: World, clinic: Clinic, images: Collection[Image]) -> None:
     model, acknowledged = world.model, set()
     for image in (each for each in images if each.series not in (REPORT_SERIES, ATTACHMENT_SERIES)):
-        patient = world.patients[image]
+        patient = world.patient_at(clinic, image)
         if not await clinic.store(image_file(image, patient)):
             continue
         # Unlike a whole study, a single image stays erased if it is sent again unchanged.
@@ -112,6 +135,7 @@ async def _store(world: World, clinic: Clinic, images: Collection[Image]) -> Non
             model.decisions("note", image, clinic)
             or any(receipt.owner is clinic and each.may_bind(clinic) for receipt, each in single)
             or _may_seem_older_than_erasure(world, clinic, image)
+            or _conflicts_with_copy(world, clinic, Version(image, patient))
         ):
             model.receipts.append(Receipt(clinic, image, patient, {patient}, is_certain=False))
             continue
@@ -121,6 +145,8 @@ async def _store(world: World, clinic: Clinic, images: Collection[Image]) -> Non
         again = [each for each in model.in_force(clinic) if each.image == image]
         if not again or not again[0].is_remembered:
             is_new = image not in world.seen[clinic].stored
+            if world.seen[clinic].shown.get(image, patient) != patient:
+                note_open(model, clinic, image.study)  # the correction of its copy may stay
             model.receipts.append(Receipt(clinic, image, patient, {patient}, has_sender=is_new))
         else:
             again[0].sent_as.add(patient)
@@ -138,7 +164,8 @@ async def reject(world: World, owner: Clinic, image: Image, reason: str) -> None
     """The modality that has sent an image rejects it."""
     needs(image in world.seen[owner].shown)
     receipts = [each for each in world.model.owned(owner) if each.image == image]
-    if await owner.store(rejection_note(world.count, image, world.patients[image], reason)):
+    patient = world.patient_at(owner, image)
+    if await owner.store(rejection_note(world.count, image, patient, reason)):
         rejection = world.model.decide("reject", owner, image.study, SINGLE)
         world.model.decide("note", owner, image, is_told=False)  # also for later receipts
         for receipt in receipts:
@@ -329,15 +356,24 @@ def _check_named(world: World, clinic: Clinic, result: Result, images: set[Image
 @step(2)
 async def correct(world: World, owner: Clinic, study: int) -> None:
     """Give a study the same person's other Patient ID."""
-    model, images = world.model, _shown(world, owner, study)
+    images = _shown(world, owner, study)
     patients = {world.seen[owner].shown[each] for each in images}
     needs(len(patients) == 1)
     patient = other_id(patients.pop())
     result = await owner.command("correct", study_uid(study), "--patient-id", patient, "--yes")
     if result.code == 0 and result.document["corrected"]:
-        model.end(model.decisions("correct", study), None)
-        if model.owners(study) == {owner}:
-            model.decide("correct", owner, study, (patient, images))
+        note_corrected(world, owner, study, patient, images)
+
+
+@step(1)
+async def undo_correction(world: World, owner: Clinic, study: int) -> None:
+    images = _shown(world, owner, study)
+    needs(images and world.model.decisions("version", study))
+    result = await owner.command("correct", study_uid(study), "--undo", "--yes")
+    if result.code == 0:
+        note_corrected(world, owner, study, None, images)
+    elif has_only_own_correction(world, owner, study):
+        world.require(Rule.OWN_VERSION, False, f"{owner} cannot undo: {result.document}")
 
 
 @step(1.5)
@@ -384,6 +420,7 @@ async def erase_expired(world: World, owner: Clinic) -> None:
     for study in sorted({each.study for each in world.patients if study_uid(each.study) in signed}):
         erasure = model.decide("erase", owner, study)
         model.end(model.decisions("correct", study), None)
+        model.end(model.decisions("version", study, owner), None)
         for receipt in model.receipts:
             if receipt.image.study == study and decides(world, owner, receipt):
                 receipt.erasures.append(erasure)
@@ -409,6 +446,7 @@ async def _erase(world: World, clinic: Clinic, images: list[Image], *options: st
         return
     erasure = model.decide("erase", clinic, study, SINGLE if options else None)
     model.end(model.decisions("correct", study), None)
+    model.end(model.decisions("version", study, clinic), None)
     for receipt in own:
         receipt.erasures.append(erasure)
     await world.settle()

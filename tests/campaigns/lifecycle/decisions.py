@@ -17,6 +17,7 @@ from tests.campaigns.lifecycle.faults import stopped
 from tests.campaigns.lifecycle.hosts import on
 from tests.campaigns.lifecycle.images import PEOPLE, other_id, study_uid
 from tests.campaigns.lifecycle.steps import needs, step
+from tests.campaigns.lifecycle.versions import note_corrected
 from tests.campaigns.lifecycle.world import Rule, World
 
 
@@ -103,10 +104,8 @@ async def merge(world: World, owner: Clinic, patient: str) -> None:
     merged = {each.study_uid for each in node.decisions.identities.changes() if each not in earlier}
     shown = world.seen[owner].shown
     for study in sorted({each.study for each in shown if study_uid(each.study) in merged}):
-        model.end(model.decisions("correct", study), None)
-        if model.owners(study) == {owner}:
-            images = {each for each in shown if each.study == study and shown[each] == patient}
-            model.decide("correct", owner, study, (survivor, images))
+        images = {each for each in shown if each.study == study and shown[each] == patient}
+        note_corrected(world, owner, study, survivor, images)
 
 
 @step(1)

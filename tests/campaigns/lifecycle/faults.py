@@ -17,6 +17,7 @@ from tests.campaigns.lifecycle.rules import (
     must_be_deleted,
 )
 from tests.campaigns.lifecycle.steps import has_command, needs, step
+from tests.campaigns.lifecycle.versions import shared_versions
 from tests.campaigns.lifecycle.world import RECONNECT_S, Rule, World
 
 # ---------------------------------------------------------------- hosts and the network
@@ -133,6 +134,7 @@ async def damage_file(world: World, holder: Clinic, image: Image) -> None:
         for file in filter(Path.exists, files):
             file.chmod(0o600)
             file.write_bytes(file.read_bytes().replace(b"<image", b"<IMAGE"))
+        world.model.decide("damage", holder, image, is_told=False)
 
 
 @step(1)
@@ -266,6 +268,8 @@ async def recover(world: World, owner: Clinic) -> None:
     }
     at_members -= {each for each in restricted if len(model.of(each)) > 1}
     needs(world.is_whole and missing(at_members | backed_up))
+    copies = set().union(*(world.seen[each].versions for each in world.running))
+    lost = missing(at_members)
     await run("fetch", "--own")
     for study in {each.study for each in missing(at_members)}:
         await run("fetch", study_uid(study))
@@ -274,6 +278,10 @@ async def recover(world: World, owner: Clinic) -> None:
             await run("restore", owner.backup, "--study", study_uid(study))
     left = missing(at_members | (backed_up if has_command("restore", "--study") else set()))
     world.require(Rule.RECOVERABLE, not left, f"{owner} does not get {sorted(left)} back")
+    for study in {each.study for each in lost}:
+        own = shared_versions(model, owner, study)
+        others = {each for each in own - seen.versions if each.image in lost and own <= copies}
+        world.require(Rule.RECOVERABLE, not others, f"{owner} does not get {sorted(others)} back")
 
 
 # ---------------------------------------------------------------- leaving and joining again

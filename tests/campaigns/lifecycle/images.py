@@ -31,6 +31,7 @@ RESULT_SERIES = 6
 NOTE_SERIES = 99
 
 _PIXELS = re.compile(rb"<image (\d+)\.(\d+)\.(\d+)>")
+_PATIENT_ID = re.compile(rb"\x10\x00\x20\x00LO\x02\x00([AB][12])")
 
 
 def study_uid(study: int) -> str:
@@ -63,6 +64,16 @@ class Image(NamedTuple):
         return f"<image {self}>".encode().ljust(32)
 
 
+class Version(NamedTuple):
+    """An image, with the Patient ID in its file."""
+
+    image: Image
+    patient: str
+
+    def __repr__(self) -> str:
+        return f"{self.image} as {self.patient}"
+
+
 def image_of(sop_uid: str) -> Image:
     return Image(*map(int, sop_uid.removeprefix("2.25.70").split(".")))
 
@@ -70,6 +81,12 @@ def image_of(sop_uid: str) -> Image:
 def images_in(data: bytes) -> set[Image]:
     """The images whose undamaged pixels are in a file."""
     return {Image(*map(int, found)) for found in _PIXELS.findall(data)}
+
+
+def versions_in(file: bytes) -> set[Version]:
+    """The version in a DICOM file, unless its pixels are damaged."""
+    patient = _PATIENT_ID.search(file)
+    return {Version(image, patient[1].decode()) for image in images_in(file) if patient}
 
 
 @cache

@@ -220,6 +220,9 @@ class Model:
     def of(self, image: Image) -> list[Receipt]:
         return [each for each in self.receipts if each.image == image]
 
+    def of_study(self, study: int) -> list[Receipt]:
+        return [each for each in self.receipts if each.image.study == study]
+
     def owned(self, owner: Clinic, study: int | None = None) -> list[Receipt]:
         return [
             each

@@ -4,10 +4,11 @@ What a command reports is checked by its step.
 """
 
 from tests.campaigns.lifecycle.clinic import Clinic
-from tests.campaigns.lifecycle.images import Image
+from tests.campaigns.lifecycle.images import Image, Version
 from tests.campaigns.lifecycle.model import DAY_S
 from tests.campaigns.lifecycle.reading import is_blocked, is_closed, is_open
 from tests.campaigns.lifecycle.results import check_results
+from tests.campaigns.lifecycle.versions import check_versions, shared_versions
 from tests.campaigns.lifecycle.world import Rule, World
 
 WEEK_S = 7 * DAY_S
@@ -25,6 +26,7 @@ async def check_rules(world: World) -> None:
         await _lists_are_obeyed(world, clinic)
         _copies_go_to_allowed_holders(world, clinic)
         await _decisions_stay_made(world, clinic)
+        check_versions(world, clinic)
     await check_results(world)
     if world.running:
         await _search_finds_nothing_forbidden(
@@ -252,6 +254,17 @@ async def check_health(world: World, *, counts_absence: bool) -> None:
                 wanted = 1
             what = f"{connected} are fine, and {owner}'s image {image} is only at {holders}"
             world.require(Rule.TRUE_HEALTH, len(holders) >= wanted, what)
+            for version in (each for each in shared_versions(model, owner) if each.image == image):
+                keepers = [each for each in holders if _may_keep(world, each, version)]
+                what = f"{connected} are fine, and {owner}'s {version} is only at {keepers}"
+                world.require(Rule.TRUE_HEALTH, len(keepers) >= wanted, what)
+
+
+def _may_keep(world: World, holder: Clinic, version: Version) -> bool:
+    """Whether a holder has a version, or a damaged file that it may take for that."""
+    is_damaged = world.model.decisions("damage", version.image, holder)
+    seen = world.seen[holder]
+    return version in seen.versions or version.image not in seen.stored or bool(is_damaged)
 
 
 def check_copied(world: World) -> None:

@@ -14,7 +14,7 @@ from testbed.seaweedfs import SeaweedFS
 from tests.campaigns.lifecycle.bucket import ClinicBucket
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.hosts import Simulation, on
-from tests.campaigns.lifecycle.images import Image
+from tests.campaigns.lifecycle.images import Image, Version, other_id
 from tests.campaigns.lifecycle.model import Fact, Model
 
 NAMES = ("North", "South", "East", "West", "Hill")
@@ -53,6 +53,8 @@ class Rule(StrEnum):
     FORWARDED = "a rule forwards each new image, or lists its study as unsent"
     RIGHT_CHART = "nothing is filed under another person or examination than staff have decided"
     RIGHT_PATIENT = "a study shows one patient everywhere: the one that staff have last confirmed"
+    OWN_VERSION = "an owner shows its own version, with its own corrections"
+    ONE_VERSION = "of the images that several owners have, a clinic shows one owner's"
     VERSIONS = "a report's versions follow its sender's statuses and times"
     NOTHING_MISSING = "after AA, nothing that was ordered is missing"
     NO_STAFF = "what needs no action needs no staff"
@@ -77,6 +79,8 @@ class Seen:
     """What its archive has and does not hide, or had when it last ran, with the Patient IDs."""
     stored: set[Image] = field(default_factory=set)
     """In an undamaged file of its home, hidden or not."""
+    versions: set[Version] = field(default_factory=set)
+    """Of the files of `stored`."""
     backed_up: set[Image] = field(default_factory=set)
     overdue: set[Image] = field(default_factory=set)
     """Erased for more than a week."""
@@ -110,6 +114,8 @@ class World:
         self.retired: set[Clinic] = set()
         self.patients: dict[Image, str] = {}
         """The images that modalities have made, with the Patient IDs in their files."""
+        self.renumbered: set[tuple[Clinic, Image]] = set()
+        """The images that a clinic has imported under the person's other Patient ID."""
         self.seen: dict[Clinic, Seen] = {}
         self.before: dict[Clinic, Seen] = {}
         """What was seen before this step, without the files that the step itself destroys."""
@@ -123,6 +129,11 @@ class World:
     def require(self, rule: Rule, condition: object, otherwise: str) -> None:
         if not condition:
             self.violations.append(Violation(rule, otherwise))
+
+    def patient_at(self, clinic: Clinic, image: Image) -> str:
+        """The Patient ID with which a clinic's AEs send an image."""
+        patient = self.patients[image]
+        return other_id(patient) if (clinic, image) in self.renumbered else patient
 
     # ------------------------------------------------------------ members
 
@@ -276,6 +287,7 @@ class World:
             return
         seen = self.seen[clinic]
         seen.stored = self.stored(clinic, clinic.home.archive)
+        seen.versions = clinic.versions()
         found = dict(await clinic.find("local"))
         seen.readable = set(found)
         if self.model.lists():
