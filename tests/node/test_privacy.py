@@ -43,6 +43,8 @@ async def test_no_log_line_contains_patient_data(tmp_path):
                 "1.2.826.0.1.1", to=tmp_path / "out"
             ) as fetching:
                 assert [event async for event in fetching]
+            links = nord.context.connections.bulk  # only a copy takes the other owner's version
+            await nord.service.fetcher.copy("1.2.826.0.1.1", [sued.context.node], links)
             assert await nord.service.corrections.conflicts()
             await sued.stop()
             await nord.find(Query(Level.STUDY, keys=by_name))
