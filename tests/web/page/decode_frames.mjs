@@ -10,10 +10,10 @@ globalThis.require = createRequire(import.meta.url); // scripts of Emscripten us
 globalThis.__dirname = ".";
 
 const folder = new URL("../../../meshpacs/web/page/static/images/", import.meta.url);
-const { inlineBytes, modality, ofFrame, overlays, palette, pixelFormat, suggestedWindows } =
+const { inlineBytes, modality, ofFrame, overlays, padding, palette, pixelFormat } =
   await import(new URL("attributes.js", folder));
 const { decodeFrame } = await import(new URL("decoding.js", folder));
-const { draw, drawOverlay, fullWindow } = await import(new URL("drawing.js", folder));
+const { draw, drawOverlay, defaultWindow } = await import(new URL("drawing.js", folder));
 
 const base64 = (array) =>
   Buffer.from(array.buffer, array.byteOffset, array.byteLength).toString("base64");
@@ -24,13 +24,13 @@ async function show({ metadata, frame, syntax, data }) {
   const bytes = Buffer.from(data, "base64");
   const decoded = await decodeFrame(bytes, syntax, format);
   const { pixels, samples } = decoded;
-  const look = { modality: modality(attributes), inverted: format.photometric === "MONOCHROME1" };
+  const look = { modality: modality(attributes), padding: padding(attributes), inverted: format.inverted };
   if (format.photometric === "PALETTE COLOR") look.palette = palette(attributes);
-  look.window = suggestedWindows(attributes)[0] ?? fullWindow(pixels, look.modality);
+  look.window = defaultWindow({ document: attributes, format, pixels, look });
   const rgba = new Uint8ClampedArray(format.rows * format.columns * 4);
   draw(decoded, look, rgba);
   const overlay = new Uint8ClampedArray(rgba.length);
-  for (const each of overlays(attributes, frame)) {
+  for (const each of overlays(attributes, frame).filter(Boolean)) {
     drawOverlay(each, inlineBytes(attributes[each.tag]), overlay, format.columns);
   }
   return {

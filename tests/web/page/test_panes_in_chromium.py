@@ -7,6 +7,7 @@ from itertools import product
 import numpy as np
 import pytest
 from playwright.sync_api import expect
+from pydicom import dcmread
 
 from tests.web.page.viewer_studies import (
     SAGITTAL,
@@ -279,6 +280,25 @@ def test_cine_goes_past_an_image_that_cannot_be_shown(show, tmp_path):
     expect(part(page, "slice")).to_have_text("Location 0 mm")
     page.keyboard.press(" ")
     page.get_by_text(re.compile(r"Image [123]\d of 40")).wait_for()
+
+
+def test_missing_pixels_and_an_undrawn_overlay_are_explained(show, tmp_path):
+    study = Study(tmp_path)
+    study.add("MR", Rows=1, Columns=1, SpectroscopyData=bytes(8))
+    page = show(study, refusals=True)
+    expect(part(page, "state")).to_contain_text("This object has no picture.")
+    marked = Study(tmp_path)
+    uid = marked.add("CT", **pixels(100) | {"BitsStored": 12, "HighBit": 11})
+    (path,) = (path for path in tmp_path.iterdir() if dcmread(path).SOPInstanceUID == uid)
+    data = dcmread(path)
+    for element, value in ((0x10, 16), (0x11, 16), (0x100, 16), (0x102, 12)):
+        data.add_new((0x6000, element), "US", value)
+    data.save_as(path)
+    page = show(marked, refusals=True)
+    expect(part(page, "missing")).to_contain_text("An overlay of this image is not shown.")
+    page.route("**/frames/1", lambda route: route.fulfill(status=404, json={"what": "Gone."}))
+    page.reload()
+    expect(part(page, "state")).to_have_text("Gone.")
 
 
 @pytest.mark.release

@@ -133,6 +133,9 @@ export function shutter(document) {
   return shapes.length ? { shapes, level: number(document, "00181622") / 257 } : null;
 }
 
+/** Whether an instance has pixels. MR spectroscopy, for example, has rows and columns without them. */
+export const hasPixels = (document) => ["7FE00008", "7FE00009", "7FE00010"].some((tag) => tag in document);
+
 /** How the pixels of an image are stored (PS3.3 C.7.6.3). */
 export function pixelFormat(document) {
   const bitsAllocated = number(document, "00280100", 16);
@@ -144,6 +147,7 @@ export function pixelFormat(document) {
     columns: number(document, "00280011"),
     samples,
     photometric: photometric || (samples === 1 ? "MONOCHROME2" : "RGB"),
+    inverted: photometric === "MONOCHROME1" || (samples === 1 && photometric !== "PALETTE COLOR" && text(document, "20500020") === "INVERSE"),
     planar: number(document, "00280006") === 1,
     bitsAllocated,
     bitsStored,
@@ -236,7 +240,7 @@ function tableNumbers(attribute, bits) {
 /** A lookup table of a modality LUT, VOI LUT or palette: {first, bits, entries}; null if none. */
 function table(descriptor, data) {
   if (descriptor.length !== 3 || !data) return null;
-  const count = descriptor[0] || 65536;
+  const count = descriptor[0] & 0xffff || 65536; // it is unsigned, even beside a signed first value
   const bits = descriptor[2];
   let entries = tableNumbers(data, bits);
   if (bits === 8 && entries.length < count) return null;
@@ -244,15 +248,48 @@ function table(descriptor, data) {
   return entries.length ? { first: descriptor[1], bits, entries: entries.slice(0, count) } : null;
 }
 
+/** The table of a modality LUT or VOI LUT, with the corrections of `_look_up` in `greyscale.py`. */
+function greyTable(item, hasNegativeInput) {
+  const found = table(numbers(item, "00283002"), item["00283006"]);
+  if (!found) return null;
+  const isWrittenUnsigned = hasNegativeInput && found.first >= 2 ** 15;
+  const highest = found.entries.reduce((most, entry) => Math.max(most, entry), 0);
+  return {
+    first: isWrittenUnsigned ? found.first - 2 ** 16 : found.first,
+    bits: Math.max(found.bits, 32 - Math.clz32(highest)), // some have more than they say
+    entries: found.entries,
+  };
+}
+
+/** The lowest and the highest stored value that an image can have. */
+export function storedRange({ bitsStored, signed }) {
+  const lowest = signed ? -(2 ** (bitsStored - 1)) : 0;
+  return [lowest, lowest + 2 ** bitsStored - 1];
+}
+
+/** The lowest and the highest stored value of the area around an image (PS3.3 C.7.5.1.1.2); null if none. */
+export function padding(document) {
+  const [first] = numbers(document, "00280120");
+  if (first === undefined) return null;
+  const last = number(document, "00280121", first);
+  return [Math.min(first, last), Math.max(first, last)];
+}
+
 /** The modality transformation: {slope, intercept} or {table}. */
 export function modality(document) {
   const item = items(document, "00283000")[0];
-  const found = item && table(numbers(item, "00283002"), item["00283006"]);
+  const found = item && greyTable(item, pixelFormat(document).signed);
   if (found) return { table: found };
   return {
     slope: number(document, "00281053", 1) || 1,
     intercept: number(document, "00281052", 0),
   };
+}
+
+/** Whether the modality transformation of an image can give values below zero. */
+function hasNegativeValues(document) {
+  const { table: lut, slope, intercept } = modality(document);
+  return !lut && storedRange(pixelFormat(document)).some((stored) => stored * slope + intercept < 0);
 }
 
 /** The windows and VOI LUTs that a file suggests, each with its name if it has one. */
@@ -266,7 +303,7 @@ export function suggestedWindows(document) {
   const luts = items(document, "00283010")
     .map((item) => ({
       name: text(item, "00283003"),
-      table: table(numbers(item, "00283002"), item["00283006"]),
+      table: greyTable(item, hasNegativeValues(document)),
     }))
     .filter((lut) => lut.table);
   return [...windows, ...luts];
@@ -317,6 +354,9 @@ function expandSegments(data, bits) {
 /**
  * The overlays of a frame, such as side markers (PS3.3 C.9.2): {rows, columns, top, left, firstBit,
  * tag}. `tag` is that of their data.
+ *
+ * An overlay that is not drawn is null: a region of interest, which would hide the area that it marks,
+ * and one in the unused bits of the pixels (retired).
  */
 export function overlays(document, frame) {
   const found = [];
@@ -325,10 +365,13 @@ export function overlays(document, frame) {
     const [rows, columns] = [number(document, tag("0010")), number(document, tag("0011"))];
     const frames = number(document, tag("0015"), 1);
     const index = frames > 1 ? frame - number(document, tag("0051"), 1) : 0;
-    if (!rows || !columns || !document[tag("3000")] || index < 0 || index >= frames) continue;
+    const hasData = tag("3000") in document;
+    const isInPixels = !hasData && number(document, tag("0102")) > 0;
+    if (!rows || !columns || !(hasData || isInPixels) || index < 0 || index >= frames) continue;
     const [top = 1, left = 1] = numbers(document, tag("0050"));
     const place = { top: top - 1, left: left - 1, firstBit: index * rows * columns };
-    found.push({ rows, columns, ...place, tag: tag("3000") });
+    const isDrawn = hasData && text(document, tag("0040")) !== "R";
+    found.push(isDrawn ? { rows, columns, ...place, tag: tag("3000") } : null);
   }
   return found;
 }

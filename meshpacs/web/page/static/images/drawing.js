@@ -1,5 +1,7 @@
 /** Turns decoded pixels into what is seen: modality, window or lookup table, palette. */
 
+import { storedRange, suggestedWindows } from "./attributes.js";
+
 /** The value of a lookup table, scaled to 0 to 255. */
 function lookUp({ first, bits, entries }, value) {
   const index = Math.min(Math.max(Math.round(value) - first, 0), entries.length - 1);
@@ -24,19 +26,30 @@ export function brightness(window, value) {
   return Math.min(Math.max(((value - middle) / span + 0.5) * 255, 0), 255);
 }
 
-/** The window that shows all values of a frame, except for those outside the image. */
-export function fullWindow(pixels, modality, padding = NaN) {
+const isPadding = (padding, stored) => Boolean(padding) && stored >= padding[0] && stored <= padding[1];
+
+/** The window that shows all these stored values, except for those outside the image. */
+export function fullWindow(pixels, { modality, padding }) {
   let least = Infinity;
   let most = -Infinity;
-  for (const value of pixels) {
-    if (value === padding) continue;
+  for (const stored of pixels) {
+    if (isPadding(padding, stored)) continue;
+    const value = modalityValue(modality, stored);
     if (value < least) least = value;
     if (value > most) most = value;
   }
   if (least > most) return { center: 0.5, width: 1, shape: "LINEAR_EXACT" };
-  const ends = [modalityValue(modality, least), modalityValue(modality, most)];
-  const width = Math.abs(ends[1] - ends[0]) || 1;
-  return { center: (ends[0] + ends[1]) / 2, width, shape: "LINEAR_EXACT" };
+  return { center: (least + most) / 2, width: most - least || 1, shape: "LINEAR_EXACT" };
+}
+
+/** The window of a loaded frame before a user chooses one. Values of 8 bits are usually meant as greys. */
+export function defaultWindow({ document, format, pixels, look }) {
+  const [suggested] = suggestedWindows(document);
+  if (suggested) return suggested;
+  if (format.bitsStored > 8) return fullWindow(pixels, look);
+  const [lowest, highest] = storedRange(format);
+  const possible = Array.from({ length: highest - lowest + 1 }, (_, i) => lowest + i);
+  return fullWindow(possible, { modality: look.modality });
 }
 
 const OPAQUE = 0xff000000;
@@ -47,12 +60,13 @@ function grey(level) {
 }
 
 /** The colour of a stored value. It is never 0, as it is opaque. */
-function colourOf(stored, { modality, palette, supplement, window, inverted }) {
+function colourOf(stored, { modality, padding, palette, supplement, window, inverted }) {
   const tables = palette ?? (stored >= supplement?.[0].first && supplement);
   if (tables) {
     const [red, green, blue] = tables.map((table) => Math.round(lookUp(table, stored)));
     return (OPAQUE | (blue << 16) | (green << 8) | red) >>> 0;
   }
+  if (isPadding(padding, stored)) return grey(0);
   const level = brightness(window, modalityValue(modality, stored));
   return grey(inverted ? 255 - level : level);
 }
@@ -60,7 +74,7 @@ function colourOf(stored, { modality, palette, supplement, window, inverted }) {
 /**
  * Draw a frame of `decodeFrame` into the bytes of an RGBA image.
  *
- * `look`: {modality, palette, supplement, window, inverted}; `inverted` also for MONOCHROME1.
+ * `look`: {modality, padding, palette, supplement, window, inverted}; `inverted` also for MONOCHROME1.
  */
 export function draw({ pixels, samples }, look, rgba) {
   const target = new Uint32Array(rgba.buffer, rgba.byteOffset, rgba.length / 4);

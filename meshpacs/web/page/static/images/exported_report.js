@@ -1,6 +1,6 @@
 /** Draws the key images in an export's `index.html`, from pictures that have their windows already. */
 
-import { ofFrame, pixelFormat, shutter, text } from "./attributes.js";
+import { ofFrame, pixelFormat, shutter } from "./attributes.js";
 import { drawShutter } from "./drawing.js";
 import { drawKeyImage, figuresIn, showAbsent, viewOf } from "./key_image.js";
 
@@ -9,11 +9,10 @@ function show(figure) {
   const picture = /** @type {HTMLImageElement & {dataset: {attributes: string}}} */ (figure.querySelector("img"));
   if (!picture.naturalWidth) return showAbsent(figure);
   const attributes = ofFrame(JSON.parse(picture.dataset.attributes), 1);
-  const { columns, rows, photometric } = pixelFormat(attributes);
+  const { columns, rows, inverted } = pixelFormat(attributes);
   const context = /** @type {OffscreenCanvasRenderingContext2D} */ (new OffscreenCanvas(columns, rows).getContext("2d"));
   context.drawImage(picture, 0, 0, columns, rows);
-  const isInverted = photometric === "MONOCHROME1" || (photometric === "MONOCHROME2" && text(attributes, "20500020") === "INVERSE"); // as in `greyscale.py`
-  if (viewOf(figure, attributes).inverted !== isInverted) {
+  if (viewOf(figure, attributes).inverted !== inverted) {
     Object.assign(context, { globalCompositeOperation: "difference", fillStyle: "#fff" }).fillRect(0, 0, columns, rows);
     context.globalCompositeOperation = "source-over";
   }

@@ -101,7 +101,7 @@ export class Frames {
       const abort = new AbortController();
       this.#running.set(key, { abort });
       this.#load(frame, abort.signal)
-        .catch((error) => (abort.signal.aborted ? null : { error }))
+        .catch((error) => (abort.signal.aborted ? null : this.#failure(frame, error)))
         .then((result) => {
           this.#running.delete(key);
           if (result) this.#keep(key, result);
@@ -120,7 +120,7 @@ export class Frames {
       (await requested) || (await this.source.frame(frame.instance, frame.number, signal));
     const own = attributes.ofFrame(document, frame.number);
     const format = attributes.pixelFormat(own);
-    const look = { modality: attributes.modality(own), shutter: attributes.shutter(own) };
+    const look = { modality: attributes.modality(own), padding: attributes.padding(own), shutter: attributes.shutter(own) };
     // A supplemental palette colours only the values from its first one on (PS3.3 C.8.16.2.1.1.1).
     const isSupplemented = format.photometric === "MONOCHROME2" && /^(COLOR|MIXED)$/.test(attributes.text(own, "00089205"));
     if (isSupplemented || format.photometric === "PALETTE COLOR") {
@@ -131,7 +131,15 @@ export class Frames {
     return { ...decoded, format, look, overlays, document: own, isLossy: attributes.isLossy(own, syntax) };
   }
 
-  /** The overlays of a frame with their bytes. An image is also shown if they are not available. */
+  /** The result for a frame that could not be loaded. The node's words for missing pixels are for programs. */
+  async #failure(frame, error) {
+    const isRefused = error.status >= 400 && error.status < 500;
+    const document = isRefused && (await this.source.metadata(frame.instance).catch(() => null));
+    if (document && !attributes.hasPixels(document)) error.reason = "pixels_absent";
+    return { error };
+  }
+
+  /** The overlays of a frame with their bytes; null for each that is not drawn, or not available. */
   #overlays(frame, document) {
     const load = async (overlay) => {
       const inline = attributes.inlineBytes(document[overlay.tag]);
@@ -139,7 +147,7 @@ export class Frames {
       return { ...overlay, bytes };
     };
     const found = attributes.overlays(document, frame.number);
-    return Promise.all(found.map((overlay) => load(overlay).catch(() => null)));
+    return Promise.all(found.map((overlay) => overlay && load(overlay).catch(() => null)));
   }
 
   /** The attributes with long palettes, which metadata leave out. */

@@ -56,8 +56,8 @@ function sides({ mirrored, turns }, document) {
  * @returns {KeyView}
  */
 export function viewOf(figure, document) {
-  const { columns, rows, photometric } = pixelFormat(document);
-  return JSON.parse(figure.dataset.view) ?? { area: [[0, 0], [columns, rows]], inverted: photometric === "MONOCHROME1", turns: 0, marks: [] };
+  const { columns, rows, inverted } = pixelFormat(document);
+  return JSON.parse(figure.dataset.view) ?? { area: [[0, 0], [columns, rows]], inverted, turns: 0, marks: [] };
 }
 
 /** @param {ParentNode} place */

@@ -135,11 +135,11 @@ export class Labels {
     return known.map(([name, mm]) => this.#texts[name].replace("{n}", short(mm)));
   }
 
-  /** Name the gaps of a stack, and the numbers of its images that cannot be loaded. */
-  writeMissing(gaps, failed) {
+  /** Name the gaps of a stack, the numbers of its images that cannot be loaded, and an overlay that is not drawn. */
+  writeMissing(gaps, failed, lacksOverlay) {
     const count = gaps.reduce((sum, gap) => sum + gap.count, 0);
     const skipped = this.#texts.gaps.replace("{n}", count).replace("{places}", some(gaps.map(({ after }) => after + 1)));
     const unreadable = this.#texts.not_loaded.replace("{places}", rangesOf(failed));
-    this.#set("missing", joined("\n", count && skipped, failed.length && unreadable));
+    this.#set("missing", joined("\n", count && skipped, failed.length && unreadable, lacksOverlay && this.#texts.overlay_not_drawn));
   }
 }

@@ -3,7 +3,7 @@
 import { draw, drawingOf, element, makersText } from "./annotations.js";
 import * as attributes from "./attributes.js";
 import { Cine } from "./cine.js";
-import { fullWindow, render } from "./drawing.js";
+import { defaultWindow, fullWindow, render } from "./drawing.js";
 import { keyOf } from "./frames.js";
 import { Input } from "./input.js";
 import { Labels } from "./labels.js";
@@ -282,13 +282,12 @@ export class Picture {
   }
 
   #fullWindow() {
-    const { pixels, look, document: own } = this.#drawn.loaded;
-    return fullWindow(pixels, look.modality, attributes.number(own, "00280120", NaN));
+    const { pixels, look } = this.#drawn.loaded;
+    return fullWindow(pixels, look);
   }
 
   get #usedWindow() {
-    const suggested = attributes.suggestedWindows(this.#drawn.loaded.document)[0];
-    return this.window ?? this.presented?.window ?? suggested ?? this.#fullWindow();
+    return this.window ?? this.presented?.window ?? defaultWindow(this.#drawn.loaded);
   }
 
   /** Use a window for all images; null: what each image suggests. */
@@ -388,7 +387,7 @@ export class Picture {
   }
 
   get #isInverted() {
-    return this.inverted !== (this.presented?.inverted ?? this.#drawn.loaded.format.photometric === "MONOCHROME1");
+    return this.inverted !== (this.presented?.inverted ?? this.#drawn.loaded.format.inverted);
   }
 
   /** The drawn frame as it is seen, for a report: a `KeyView` of the node, without the user's measurements. */
@@ -551,7 +550,7 @@ export class Picture {
     const failed = this.stack.flatMap((frame, i) => (this.#frames.get(frame)?.error ? [i + 1] : []));
     const missing = new Set([...failed, ...gaps.map(({ after }) => after + 1)]);
     const measured = new Set(this.#viewer.measured.all.map(({ image, frame }) => `${image}/${frame}`));
-    this.#labels.writeMissing(gaps, this.stack.length > 1 ? failed : []);
+    this.#labels.writeMissing(gaps, this.stack.length > 1 ? failed : [], this.#drawn?.loaded.overlays.includes(null));
     this.#scrollBar.paint(this, (frame, i) => {
       if (missing.has(i + 1)) return "missing";
       return this.study.notesOn(frame).length || measured.has(keyOf(frame)) ? "key" : this.#frames.hasArrived(frame) ? "arrived" : "waiting";

@@ -1,7 +1,6 @@
 /** Shows the reports that a node has written as HTML, and loads their key images. */
 
-import { suggestedWindows } from "./attributes.js";
-import { fullWindow, render } from "./drawing.js";
+import { defaultWindow, render } from "./drawing.js";
 import { keyOf } from "./frames.js";
 import { drawKeyImage, figuresIn, showAbsent, viewOf } from "./key_image.js";
 
@@ -75,7 +74,7 @@ export function showKeyImages(place, study, frames, showImage) {
     const loaded = await load(frames, { instance: { study, series, uid }, number: Number(frame) || 1, isSingle: frame === "0" });
     if (!loaded.pixels) return showAbsent(figure);
     const { window: chosen, inverted } = viewOf(figure, loaded.document);
-    const window = chosen ?? suggestedWindows(loaded.document)[0] ?? fullWindow(loaded.pixels, loaded.look.modality);
+    const window = chosen ?? defaultWindow(loaded);
     drawKeyImage(figure, render(loaded, { window, inverted }, new OffscreenCanvas(1, 1)), loaded.document);
   };
   return Promise.all(figuresIn(place).map((figure) => show(figure).catch(() => showAbsent(figure))));

@@ -1,7 +1,7 @@
 /** The button of a series: its middle image, its name and the number of images. */
 
-import { sideAndView, suggestedWindows } from "./attributes.js";
-import { fullWindow, render } from "./drawing.js";
+import { sideAndView } from "./attributes.js";
+import { defaultWindow, render } from "./drawing.js";
 
 const SIZE = 176;
 
@@ -71,9 +71,8 @@ export class Thumbnail {
   }
 
   #draw(loaded) {
-    const { rows, columns, photometric } = loaded.format;
-    const window = suggestedWindows(loaded.document)[0] ?? fullWindow(loaded.pixels, loaded.look.modality);
-    const whole = render(loaded, { window, inverted: photometric === "MONOCHROME1" }, new OffscreenCanvas(1, 1));
+    const { rows, columns, inverted } = loaded.format;
+    const whole = render(loaded, { window: defaultWindow(loaded), inverted }, new OffscreenCanvas(1, 1));
     this.#picture.width = this.#picture.height = SIZE;
     const scale = Math.min(SIZE / columns, SIZE / rows);
     const [width, height] = [columns * scale, rows * scale];
