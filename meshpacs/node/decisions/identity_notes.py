@@ -16,6 +16,7 @@ from meshpacs.dataset.attributes import tag_of
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.private_notes import PrivateNotes
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.person import PERSON_TAGS, is_unidentified, patient_in
 from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.node.signed_notes.exchange import NoteExchange
@@ -75,6 +76,7 @@ class IdentityNotes(Component):
 
     _context: NodeContext
     _exchange: NoteExchange
+    _ownership: Ownership
 
     def __post_init__(self) -> None:
         self._store = store = self._exchange.store
@@ -173,6 +175,7 @@ class IdentityNotes(Component):
         """Whether a change's study was given back to its former patient.
 
         Only notes count: after a restore, the index has that patient until it has applied them.
+        Those of another issuer do not, since they are about its own patient.
         """
         if self.count_decisions(change.study_uid) <= change.earlier_corrections:
             return False
@@ -180,7 +183,11 @@ class IdentityNotes(Component):
             is_inverse = later.new.number == change.old.number != change.new.number
             if is_inverse and later.study_uid == change.study_uid and later.at_us > change.at_us:
                 return False  # a further announced change has brought the ID back
-        corrections = self.corrections(change.study_uid)
+        corrections = [
+            correction
+            for correction in self.corrections(change.study_uid)
+            if correction.signer is None or self._ownership.shares_patients(correction.signer)
+        ]
         shown = {correction.received: correction.received for correction in corrections}
         shown |= {
             correction.received: correction.corrected

@@ -66,7 +66,7 @@ class NodeDecisions(Component):
 
     def __post_init__(self) -> None:
         self.erased_patients = ErasedPatients(self._context, self._exchange.store)
-        self.identities = IdentityNotes(self._context, self._exchange)
+        self.identities = IdentityNotes(self._context, self._exchange, self._ownership)
         self._stores: dict[Reconcile, HomeFile] = {}
         self._others: list[Reconcile] = []
         self._reconciling = trio.Lock()

@@ -3,9 +3,19 @@
 import pytest
 
 from meshpacs.dataset.attributes import PATIENT_ID
+from meshpacs.node.decisions.identity_notes import ConfirmedChange
+from meshpacs.node.patients.views import StudyPatient
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.erasure.erasing_nodes import pass_a_week
-from tests.node.ownership.test_co_owners import IMAGES, LATE, correct, exchange, settle, two_owners
+from tests.node.ownership.test_co_owners import (
+    ANNA,
+    IMAGES,
+    LATE,
+    correct,
+    exchange,
+    settle,
+    two_owners,
+)
 from tests.node.stored_files import store
 from tests.node.test_additions import shown
 from tests.node.whole_nodes import local_mesh
@@ -39,3 +49,27 @@ async def test_a_co_owners_correction_stays_out_after_its_erasure(tmp_path, monk
         await settle(west, south)
         assert not south.service.ownership.co_owners(STUDY)
         assert shown(south, PATIENT_ID) == {"7"}
+
+
+async def test_a_co_owners_correction_undoes_no_confirmed_change(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        south, west = await two_owners(mesh, IMAGES)
+        await correct(west, {PATIENT_ID: "8"}, south)
+        await correct(south, {PATIENT_ID: "8"}, west)
+        identities = south.service.decisions.identities
+        change = ConfirmedChange(
+            study_uid=STUDY,
+            old=StudyPatient("8", "", ANNA, "19700214"),
+            old_sex="",
+            new=StudyPatient("7", "", ANNA, "19700214"),
+            new_sex="",
+            source=("hl7", "RIS", ""),
+            by="staff",
+            at_us=1,
+            linked_us=1,
+            earlier_corrections=identities.count_decisions(STUDY),
+        )
+        await correct(south, {PATIENT_ID: "7"}, west)
+        assert not identities.is_undone(change)
+        await correct(south, {PATIENT_ID: "8"}, west)
+        assert identities.is_undone(change)
