@@ -1,15 +1,13 @@
 """Sends the data sets and files of one `Node.store` to the node, and counts the outcomes."""
 
 from collections.abc import Iterable
-from copy import deepcopy
-from io import BytesIO
 from os import PathLike
 from pathlib import Path
 
 from pydicom import Dataset
-from pydicom.uid import ExplicitVRLittleEndian
 
 from meshpacs.admin_client.transport import Client
+from meshpacs.client.encoding import encode
 from meshpacs.client.results import StoreReport
 from meshpacs.common.decision_rows import find_tables, read_decisions
 from meshpacs.common.errors import LocalFault, Refused
@@ -40,7 +38,7 @@ class Upload:
     def _send_dataset(self, dataset: Dataset) -> None:
         name = str(dataset.get("SOPInstanceUID", ""))
         try:
-            content = _encode(dataset)
+            content = encode(dataset)
         except (AttributeError, OSError, TypeError, ValueError) as error:
             reason = str(error).partition("\nTraceback")[0]
             self.report.refused.append((name, f"pydicom cannot write the data set: {reason}"))
@@ -82,13 +80,3 @@ class Upload:
                 self.report.refused.append((name, CONFLICT))
             case _:
                 self.report.refused.append((name, answer["reason"]))
-
-
-def _encode(dataset: Dataset) -> bytes:
-    """Write a data set as a DICOM file, without changing it."""
-    dataset = deepcopy(dataset)
-    dataset.ensure_file_meta()
-    dataset.file_meta.setdefault("TransferSyntaxUID", ExplicitVRLittleEndian)
-    file = BytesIO()
-    dataset.save_as(file, enforce_file_format=True)
-    return file.getvalue()
