@@ -8,6 +8,7 @@ from meshpacs.common.errors import (
     PeerFault,
     Reason,
     Refused,
+    SharedIdWarning,
     Unavailable,
 )
 
@@ -19,5 +20,6 @@ __all__ = [
     "PeerFault",
     "Reason",
     "Refused",
+    "SharedIdWarning",
     "Unavailable",
 ]

@@ -27,6 +27,19 @@ def search_gaps(found: Json) -> list[str]:
     return ["This answer is not complete.", *reasons]
 
 
+def limited_search_gaps(found: Json, limit: int) -> list[str]:
+    """Say that a limit has cut a result, and why else matches can be missing."""
+    members = [
+        member | {"status": "answered"} if has_answered(member) else member
+        for member in found["report"]["members"]
+    ]
+    other_gaps = search_gaps(found | {"report": found["report"] | {"members": members}})
+    return [
+        *other_gaps,
+        f"The limit of {limit} has cut the result: raise it, or narrow the search.",
+    ]
+
+
 def prior_gaps(found: Json) -> list[str]:
     """Say why priors can be missing."""
     uncovered = found["uncovered" if "uncovered" in found else "missing"]  # 0.5.0 lacks the key

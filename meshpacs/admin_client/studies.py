@@ -6,6 +6,7 @@ from typing import IO
 
 from meshpacs.admin_client.transport import FIND_S, Client, Json
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.limits import MAX_ROWS_PER_HOLDER
 
 
 def all_matches(client: Client, body: Json) -> Json:
@@ -16,14 +17,29 @@ def all_matches(client: Client, body: Json) -> Json:
     return found | {"matches": sorted(matches, key=_reading_order)}
 
 
+def first_matches(client: Client, body: Json, limit: int) -> Json:
+    """Search for at most `limit` matches. The answer has `is_cut` if there are more."""
+    rows = min(limit + 1, MAX_ROWS_PER_HOLDER)
+    found = client.follow("/v1/find", body | {"limit": rows}, answer_s=FIND_S)
+    # Too few are left if the limit is above a clinic's, or if the node has left out strangers.
+    if found["truncated"] and len(found["matches"]) <= limit:
+        found = all_matches(client, body)
+    matches = sorted(found["matches"], key=_reading_order)
+    return found | {"matches": matches[:limit], "is_cut": len(matches) > limit}
+
+
 def _reading_order(match: Json) -> tuple[str, ...]:
     keywords = ("PatientName", "PatientID", "StudyDate", "StudyTime", "StudyInstanceUID")
     return tuple(str(match["attributes"].get(keyword, "")).casefold() for keyword in keywords)
 
 
 @contextmanager
-def study_files(client: Client, study_uid: str) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
+def study_files(
+    client: Client, study_uid: str, **part: str
+) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
     """Read the name and content of each file that the node has of a study.
+
+    `part` can have a `series_uid` and a `sop_uid`.
 
     Raises (also while the files are read in the context):
         Unavailable: the node stopped before the end.
@@ -38,7 +54,7 @@ def study_files(client: Client, study_uid: str) -> Iterator[Iterator[tuple[str, 
 
     try:
         with (
-            client.file("/v1/export", {"study_uid": study_uid}) as packed,
+            client.file("/v1/export", {"study_uid": study_uid, **part}) as packed,
             tarfile.open(fileobj=packed, mode="r|") as files,
         ):
             yield contents(files)

@@ -4,34 +4,35 @@ import re
 import sys
 import warnings
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from datetime import date, datetime
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from io import BytesIO
+from numbers import Integral
 from os import PathLike
 from pathlib import Path
 from typing import Literal, get_args
 
 from pydicom import Dataset, dcmread
 from pydicom.config import disable_value_validation
-from pydicom.datadict import tag_for_keyword
-from pydicom.valuerep import PersonName
 
 from meshpacs.admin_client import completeness
-from meshpacs.admin_client.studies import all_matches, study_files
+from meshpacs.admin_client.search_hints import name_hint, shared_id_hint
+from meshpacs.admin_client.studies import all_matches, first_matches, study_files
 from meshpacs.admin_client.transport import FIND_S, Client, Json
-from meshpacs.admin_client.wording import plural
+from meshpacs.admin_client.wording import plural, safe
+from meshpacs.client.keys import KeyValue, search_key
+from meshpacs.client.progress import Progress, follow_fetch
 from meshpacs.client.results import Health, Match, Peer, Prior, Results, StoreReport
 from meshpacs.client.upload import Source, Upload
-from meshpacs.common.errors import IncompleteWarning, LocalFault, Unavailable
-from meshpacs.dataset.attributes import ATTRIBUTES
+from meshpacs.common.errors import IncompleteWarning, LocalFault, SharedIdWarning, Unavailable
 from meshpacs.node.core.home import Home, locate
-from meshpacs.query.parser import clean_key
 
 Level = Literal["patient", "study", "series", "image"]
 
-KeyValue = str | int | date | PersonName | Sequence[str | int | date]
+_PART_KEYS = {"series_uid": "SeriesInstanceUID", "sop_uid": "SOPInstanceUID"}
+"""The keys of `/v1/export` that select a part of a study, with their attributes."""
 
-_SEARCH_KEYS = frozenset(attribute.keyword for attribute in ATTRIBUTES)
+_UTF_8 = "ISO_IR 192"
 
 
 def connect(home: str | PathLike[str] | None = None) -> "Node":
@@ -59,61 +60,100 @@ class Node:
         return f"<meshpacs node {self._name} in {self._home.folder}>"
 
     def find(
-        self, *, level: Level = "study", ttl: int | None = None, **keys: KeyValue
+        self,
+        *,
+        level: Level = "study",
+        ttl: int | None = None,
+        text: str | None = None,
+        limit: int | None = None,
+        **keys: KeyValue,
     ) -> Results[Match]:
         """Search all clinics, or those within `ttl` hops. Warns if matches can be missing.
 
         `keys` are DICOM keywords: `find(PatientName="Meier*", StudyDate="20240101-")`. An empty
-        string only requests the attribute.
+        string only requests the attribute. `text` is a query for all attributes and reports, and
+        `limit` the highest number of matches.
+
+        A Patient ID means this clinic's patient, if it has one with that ID. Warns if different
+        people in the result still share an ID of the search.
 
         Raises:
-            LocalFault: a keyword, a value, the level or the TTL is wrong.
+            LocalFault: a keyword, a value, the level, the TTL, the text or the limit is wrong.
         """
-        if level.lower() not in get_args(Level):
-            raise LocalFault(
-                f"There is no level {level!r}.", "Use patient, study, series or image."
-            )
+        _check_options(level=level, text=text, limit=limit)
+        search_keys = [search_key(keyword, value) for keyword, value in keys.items()]
         body = {
-            "keys": [_key(keyword, value) for keyword, value in keys.items()],
+            "keys": search_keys,
+            "all_text": text,
             "level": level.upper(),
             "ball": ttl,
             "dicom_json": True,
         }
         with _python_remedies():
-            found = all_matches(self._client, body)
+            found = self._search(body, limit)
+        if limit is not None and found["is_cut"]:
+            gaps = completeness.limited_search_gaps(found, limit)
+        else:
+            gaps = completeness.search_gaps(found)
         members = found["report"]["members"]
         results = Results(
             map(_match, found["matches"]),
             answered=[member["name"] for member in members if completeness.has_answered(member)],
             unheard=[member["name"] for member in members if not completeness.has_answered(member)],
-            gaps=completeness.search_gaps(found),
+            gaps=gaps,
+            hint="" if found["matches"] else name_hint(search_keys, _python_key),
         )
+        if shared := shared_id_hint(found):
+            warnings.warn(safe(shared), SharedIdWarning, stacklevel=2)
         _warn(results.gaps)
         return results
 
-    def fetch(self, study: str | Dataset) -> Generator[Dataset, None, None]:
+    def _search(self, body: Json, limit: int | None) -> Json:
+        search = all_matches if limit is None else partial(first_matches, limit=int(limit))
+        try:
+            return search(self._client, body | {"without_strangers": True})
+        except LocalFault as error:
+            if not _is_unknown_to_node(error, ["without_strangers"]):
+                raise
+        return search(self._client, body)
+
+    def fetch(
+        self, study: str | Dataset, *, progress: Progress | None = None
+    ) -> Generator[Dataset, None, None]:
         """Have the node fetch a study, and then yield its instances one at a time.
 
         `study` is a Study Instance UID, or a data set that has one. A match of a series or an
         image yields only that part. Warns if a clinic that has not answered may have more of the
-        study.
+        study. `progress=tqdm` shows how many instances the node has fetched.
 
         Raises:
             Unavailable: no clinic shows the study, or some of its instances cannot be fetched.
         """
         study_uid = _study_uid(study)
-        done = self._client.follow("/v1/fetch", {"study_uid": study_uid})
+        body = {"study_uid": study_uid}
+        if progress is None:
+            done = self._client.follow("/v1/fetch", body)
+        else:
+            with closing(self._client.lines("/v1/fetch", body)) as events:
+                done = follow_fetch(events, progress)
         if done["partial"]:
             raise completeness.missing_instances(done)
         _warn(completeness.fetch_gaps(done))
         return self._instances(study_uid, _part_uids(study))
 
     def _instances(self, study_uid: str, part: dict[str, str]) -> Generator[Dataset, None, None]:
+        """Read a study or its part. A node of 0.8.0 can send only all, so the part is filtered."""
         is_found = False
-        with study_files(self._client, study_uid) as files:
+        with ExitStack() as stack:
+            try:
+                files = stack.enter_context(study_files(self._client, study_uid, **part))
+            except LocalFault as error:
+                if not _is_unknown_to_node(error, part):
+                    raise
+                files = stack.enter_context(study_files(self._client, study_uid))
             for _, content in files:
                 instance = dcmread(BytesIO(content.read()))
-                if all(instance.get(keyword) == uid for keyword, uid in part.items()):
+                if all(instance.get(_PART_KEYS[key]) == uid for key, uid in part.items()):
                     is_found = True
                     yield instance
         if part and not is_found:
@@ -216,44 +256,29 @@ def _in_python_syntax(remedy: str) -> str:
     return re.sub(r"--level (\w+)", lambda option: f'level="{option[1].lower()}"', remedy)
 
 
-def _key(keyword: str, value: object) -> str:
-    """Write a key as `meshpacs find` sends it."""
-    if keyword not in _SEARCH_KEYS and tag_for_keyword(keyword) is not None:
-        raise LocalFault(
-            f"{keyword} is not a search key.",
-            "Read it from the fetched instances. `meshpacs help conformance` lists the keys.",
-        )
-    match value:
-        case None | []:  # as an empty key, it would match all patients
-            raise LocalFault(
-                f"{keyword} has no value.", 'Give one, or "" to request the attribute.'
-            )
-        case tuple([date(), date()]):
-            raise LocalFault(
-                f"The pair of dates for {keyword} is ambiguous.",
-                'Write a range as "20240101-20241231", or alternatives as a list.',
-            )
-        case str() | PersonName():
-            text = str(value)
-        case Sequence():
-            text = "\\".join(map(_text, value))
-        case Iterable():
-            return _key(keyword, list(value))
-        case _:
-            text = _text(value)
-    return clean_key(f"{keyword}={text}", datetime.now().astimezone().date())
+def _check_options(*, level: str, text: object, limit: object) -> None:
+    if level.lower() not in get_args(Level):
+        raise LocalFault(f"There is no level {level!r}.", "Use patient, study, series or image.")
+    if text is not None and not (isinstance(text, str) and text.strip()):
+        raise LocalFault(f"{text!r} is not a text query.", "Give words, or leave out `text`.")
+    if limit is not None and not (isinstance(limit, Integral) and int(limit) >= 1):
+        raise LocalFault(f"A limit of {limit!r} is not possible.", "Use a positive integer.")
 
 
-def _text(value: object) -> str:
-    return f"{value:%Y%m%d}" if isinstance(value, date) else str(value)
+def _python_key(keyword: str, value: str) -> str:
+    return f"{keyword}={value!r}"
+
+
+def _is_unknown_to_node(error: LocalFault, keys: Iterable[str]) -> bool:
+    """Whether a node of 0.8.0 has refused a request because of one of these newer keys."""
+    return any(f"unknown field `{key}`" in error.what for key in keys)
 
 
 def _part_uids(study: str | Dataset) -> dict[str, str]:
-    """The UIDs, by keyword, with which a match names a series or an image of its study."""
+    """The UIDs with which a match names a series or an image, by the keys of `/v1/export`."""
     if not isinstance(study, Match):
         return {}
-    keywords = ("SeriesInstanceUID", "SOPInstanceUID")
-    return {keyword: uid for keyword in keywords if (uid := study.get(keyword))}
+    return {key: uid for key, keyword in _PART_KEYS.items() if (uid := study.get(keyword))}
 
 
 def _study_uid(study: str | Dataset) -> str:
@@ -268,12 +293,14 @@ def _study_uid(study: str | Dataset) -> str:
 def _match(found: Json) -> Match:
     with disable_value_validation():  # the caller cannot fix the values of an archive
         match = Match(Dataset.from_json(found["dicom_json"]))
+    match.SpecificCharacterSet = _UTF_8
     match.holders = tuple(sorted(holder["name"] for holder in found["holders"]))
     return match
 
 
 def _prior(view: Json) -> Prior:
     prior = Prior()
+    prior.SpecificCharacterSet = _UTF_8
     with disable_value_validation():
         prior.PatientName = view["patient"]["patient_name"]
         prior.PatientID = view["patient"]["number"]

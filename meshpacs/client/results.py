@@ -12,8 +12,9 @@ from meshpacs.admin_client.wording import plural, safe
 _SHOWN_ROWS = 20
 
 _SHOWN_KEYS = (
-    "relation", "PatientName", "PatientID", "StudyDate", "ModalitiesInStudy", "Modality",
-    "StudyDescription", "SeriesNumber", "SeriesDescription", "InstanceNumber", "holders",
+    "relation", "PatientName", "PatientID", "IssuerOfPatientID", "StudyDate", "ModalitiesInStudy",
+    "Modality", "StudyDescription", "SeriesNumber", "SeriesDescription", "InstanceNumber",
+    "holders",
 )  # fmt: skip
 
 
@@ -41,6 +42,7 @@ class Results(list[M]):
         answered: The clinics that have answered.
         unheard: The other clinics. Their studies may have been searched in copies.
         gaps: Why something can be missing, in sentences; empty if nothing can.
+        hint: How to change a search that has found nothing; usually empty.
     """
 
     def __init__(
@@ -50,11 +52,13 @@ class Results(list[M]):
         answered: Iterable[str],
         unheard: Iterable[str],
         gaps: Iterable[str],
+        hint: str = "",
     ) -> None:
         super().__init__(matches)
         self.answered = tuple(sorted(answered))
         self.unheard = tuple(sorted(unheard))
         self.gaps = tuple(gaps)
+        self.hint = hint
 
     @overload
     def __getitem__(self, index: SupportsIndex) -> M: ...
@@ -66,7 +70,9 @@ class Results(list[M]):
         if not isinstance(index, slice):
             return super().__getitem__(index)
         matches = super().__getitem__(index)
-        return Results(matches, answered=self.answered, unheard=self.unheard, gaps=self.gaps)
+        return Results(
+            matches, answered=self.answered, unheard=self.unheard, gaps=self.gaps, hint=self.hint
+        )
 
     def rows(self) -> list[dict[str, Any]]:
         """Return a dictionary of plain values for each match: `pandas.DataFrame(found.rows())`."""
@@ -79,7 +85,10 @@ class Results(list[M]):
         summary = f"{plural(len(self), 'match', 'matches')}. Answered: {', '.join(self.answered)}."
         if self.unheard:
             summary += f" Unheard: {', '.join(self.unheard)}."
-        return "\n".join(map(safe, [*lines, summary, *self.gaps]))
+        lines += [summary, *self.gaps]
+        if self.hint:
+            lines.append(self.hint)
+        return "\n".join(map(safe, lines))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -124,6 +133,7 @@ def _row(dataset: Dataset) -> dict[str, Any]:
         for element in dataset
     }
     if isinstance(dataset, Match):
+        row.pop("SpecificCharacterSet", None)
         row["holders"] = dataset.holders
     if isinstance(dataset, Prior):
         row["relation"] = dataset.relation

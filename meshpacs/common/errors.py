@@ -92,6 +92,10 @@ class IncompleteWarning(UserWarning):
     """A result of the Python client can lack something, or not all instances were stored."""
 
 
+class SharedIdWarning(UserWarning):
+    """Different people in a result of the Python client have the Patient ID that was asked for."""
+
+
 def fault_within(group: BaseExceptionGroup[BaseException]) -> MeshError | None:
     """The cause of an exception group from a nursery; None unless it has only `MeshError`s.
 

@@ -135,6 +135,15 @@ def is_key(word: str) -> bool:
         return False
 
 
+def is_numeric_key(path: str) -> bool:
+    """Whether the values of a key are numbers.
+
+    Raises:
+        LocalFault: the key is unknown.
+    """
+    return _path(path, path)[-1].vr in attributes.NUMBER_VRS
+
+
 def parse_query(
     words: Iterable[str],
     level: Level,

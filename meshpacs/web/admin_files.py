@@ -104,9 +104,15 @@ async def _store(node: WholeNode, upload: TemporaryFile) -> object:
 
 
 @ROUTES.add("POST /v1/export")
-async def _export(node: WholeNode, *, study_uid: str) -> object:
-    """Returns the study's files in this archive, as a tar file."""
-    pieces = await node.retrievals.tar_file(study_uid)
+async def _export(
+    node: WholeNode, *, study_uid: str, series_uid: str = "", sop_uid: str = ""
+) -> object:
+    """Returns the files of a study, series or instance in this archive, as a tar file."""
+    pieces = await node.retrievals.tar_file(
+        study_uid,
+        series=frozenset([series_uid] if series_uid else []),
+        instances=frozenset([sop_uid] if sop_uid else []),
+    )
     return StreamingResponse(pieces, media_type="application/x-tar")
 
 

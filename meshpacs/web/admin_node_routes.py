@@ -28,6 +28,7 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.delivery import DeliveryService
+from meshpacs.node.patients.shared_ids import SharedIds
 from meshpacs.node.search.study_search import find_text
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.query.merge import QueryResult
@@ -73,6 +74,8 @@ class FindBody(Body):
 
     `limit` then has no effect.
     """
+    without_strangers: bool = False
+    """Whether a Patient ID in `keys` means this clinic's patient, as it does for C-FIND."""
     dicom_json: bool = False
     budget_s: float | None = None
     emergency: str | None = None
@@ -84,7 +87,9 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     """`keys` are `KEY=VALUE`, `text` is as in the page's search field, and `all_text` is a
     [text query](text-search.md). `ball` is the TTL, `limit` the rows of each clinic, `emergency` a
     reason. With `whole` and without `text`, all matches come in `matches` events. With
-    `dicom_json`, each match has that key, with its attributes in the DICOM JSON model.
+    `dicom_json`, each match has that key, with its attributes in the DICOM JSON model. With
+    `without_strangers` and without `text`, a Patient ID means this clinic's patient, as for C-FIND.
+    `shared_ids`, if present, lists the search's Patient IDs that different people still have.
     """
     _check_limits(body)
     query = parse_query(body.keys, body.level, limit=body.limit)
@@ -100,13 +105,21 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
         result = await find_text(
             node.finder, typed, query, scope, local_only=local, budget_us=budget_us
         )
-        return level | query_json(result, with_dicom_json=body.dicom_json)
+        shared = SharedIds(typed.queries, node.patients.person)
+        shared.add(result.matches)
+        return level | query_json(result, with_dicom_json=body.dicom_json) | _shared_json(shared)
     await _open_restricted(node, [query], body.emergency, send)
-    query, selects = node.finder.former_ids.in_query(query, is_typed=True)
+    selects = None
+    if body.without_strangers:
+        query, selects = await node.local_patients.without_strangers(query, None)
+    # An ID that means one of this clinic's patients must not also find the one who had it before.
+    query, selects = node.finder.former_ids.in_query(query, selects, is_typed=selects is None)
+    shared = SharedIds([query], node.patients.person)
 
     def selected(found: QueryResult) -> Json:
-        matches = (match for match in found.matches if not selects or selects(match.record))
-        return query_json(replace(found, matches=tuple(matches)), with_dicom_json=body.dicom_json)
+        matches = tuple(match for match in found.matches if not selects or selects(match.record))
+        shared.add(matches)
+        return query_json(replace(found, matches=matches), with_dicom_json=body.dicom_json)
 
     if body.whole:
         last: Json = {}
@@ -116,13 +129,18 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
             while (page := await pages.next()) is not None:
                 last = selected(page)
                 await send({"event": "matches", "matches": last["matches"]})
-        return level | last | {"matches": []}
+        return level | last | {"matches": []} | _shared_json(shared)
     async with node.finder.find(
         query, scope, local_only=local, budget_us=budget_us, names_patient=True
     ) as finding:
         async for progress in finding:
             await send({"event": "progress", **to_json(progress)})
-        return level | selected(await finding.result())
+        return level | selected(await finding.result()) | _shared_json(shared)
+
+
+def _shared_json(shared: SharedIds) -> Json:
+    numbers = shared.numbers()
+    return {"shared_ids": numbers} if numbers else {}
 
 
 def _check_limits(body: FindBody) -> None:

@@ -1,8 +1,10 @@
 """The Python client and the manual's recipes, against whole nodes."""
 
 import re
+import shutil
 import subprocess
 import sys
+from contextlib import contextmanager
 from datetime import date
 from functools import partial
 from io import BytesIO
@@ -16,13 +18,17 @@ import trio
 import meshpacs
 from meshpacs.admin_client import run_as_service, transport
 from meshpacs.client import StoreReport
-from meshpacs.errors import IncompleteWarning, LocalFault, Unavailable
+from meshpacs.client import node as client_node
+from meshpacs.common.patient_id import PatientId
+from meshpacs.errors import IncompleteWarning, LocalFault, SharedIdWarning, Unavailable
 from meshpacs.node.health.views import PeerState
+from meshpacs.node.search.former_ids import FormerIds
 from tests.admin_client.test_run_as_service import serve_commands, unix_only
 from tests.cli.served_node import create_home, run
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.replication.test_absences import stop_cleanly, three_clinics
 from tests.node.whole_nodes import local_mesh, study, wait_for_state
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = Path(pydicom.__file__).parent / "data/test_files/dicomdirtests"
@@ -128,19 +134,198 @@ async def test_matches_have_typed_values_and_make_a_table(mesh):
     assert len(await call(node.find, StudyDate=[date(2024, 1, 30), date(2024, 1, 31)])) == 1
 
 
-async def test_fetching_a_match_yields_only_its_series_or_image(mesh):
+@pytest.fixture
+def node_of_0_8(monkeypatch):
+    """Renames the keys that 0.8.0 lacks on their way to the node, which then refuses them."""
+    send = transport.Client._send
+    response = transport.Client._response
+    newer = ("without_strangers", "series_uid", "sop_uid")
+
+    def send_renamed(client, method, path, body, answer_s):
+        if isinstance(body, dict):
+            body = {f"new_{key}" if key in newer else key: value for key, value in body.items()}
+        return send(client, method, path, body, answer_s)
+
+    def response_with_first_names(client, connection):
+        try:
+            return response(client, connection)
+        except LocalFault as error:
+            raise LocalFault(error.what.replace("new_", ""), error.mend) from None
+
+    monkeypatch.setattr(transport.Client, "_send", send_renamed)
+    monkeypatch.setattr(transport.Client, "_response", response_with_first_names)
+
+
+@pytest.mark.usefixtures("node_of_0_8")
+async def test_a_node_of_0_8_still_finds_and_yields_one_series(mesh):
     node = await client_of(await mesh.founder())
     await call(node.store, SAMPLES / "98892001")
+    found = await call(node.find, level="series", PatientID="98890234")
+    assert sorted([len(await call(list, await call(node.fetch, one))) for one in found]) == [2, 5]
+
+
+async def test_fetching_a_match_reads_only_its_series_or_image(mesh, monkeypatch):
+    node = await client_of(await mesh.founder())
+    await call(node.store, SAMPLES / "98892001")
+    sent = []
+    study_files = client_node.study_files
+
+    @contextmanager
+    def recorded_files(*arguments, **part):
+        with study_files(*arguments, **part) as files:
+            yield (sent.append(name) or (name, content) for name, content in files)
 
     def count(match):
         return len(list(node.fetch(match)))
 
+    monkeypatch.setattr(client_node, "study_files", recorded_files)
     for level, expected in [("study", [7]), ("series", [2, 5]), ("image", [1] * 7)]:
+        sent.clear()
         found = await call(node.find, level=level)
         assert sorted([await call(count, match) for match in found]) == expected
+        assert len(sent) == 7
     found[0].SOPInstanceUID = "1.2.3"
     with pytest.raises(Unavailable, match="no longer available"):
         await call(count, found[0])
+
+
+EVA = {"PatientName": "Muster^Eva", "PatientBirthDate": "19700214"}
+KARL = {"PatientName": "Beispiel^Karl", "PatientBirthDate": "19400101"}
+
+
+def names(found):
+    return [str(match.PatientName) for match in found]
+
+
+async def test_a_patient_id_means_our_patient_and_warns_if_it_is_still_shared(mesh):
+    north = await mesh.founder(issuer="N")
+    node = await client_of(north)
+    stranger = dataset(2, **KARL, IssuerOfPatientID="S")
+    await call(node.store, [dataset(1, **EVA), stranger, dataset(3, **EVA, IssuerOfPatientID="E")])
+    for options in ({}, {"level": "patient"}, {"level": "image"}, {"limit": 5}):
+        assert names(await call(node.find, PatientID="7", **options)) == ["Muster^Eva"] * 2
+    found = await call(node.find, PatientID="7", IssuerOfPatientID="S")
+    assert re.search(r"IssuerOfPatientID.*\nBeispiel\^Karl +7 +S ", repr(found))
+    assert len(await call(node.find)) == 3
+
+    def script(keys):
+        return node.find(**keys)
+
+    for keys in ({"PatientID": ["7", "8"]}, {"PatientID": "7", "IssuerOfPatientID": ""}):
+        with pytest.warns(SharedIdWarning, match="The Patient ID 7 belongs to more") as warned:
+            found = await call(script, keys)
+        assert (len(found), found.gaps, warned[0].filename) == (3, (), __file__)
+
+
+async def test_the_command_keeps_its_rows_and_says_that_an_id_is_shared(mesh):
+    north = await mesh.founder(issuer="N")
+    node = await client_of(north)
+    await call(node.store, [dataset(1, **EVA), dataset(2, **KARL, IssuerOfPatientID="S")])
+    for word in ("PatientID=7", "7"):
+        printed = await command(north, "find", word)
+        assert all(part in printed for part in ("Muster", "Beispiel", "7 belongs to more"))
+    assert "belongs" not in await command(north, "find", "PatientID=7", "IssuerOfPatientID=N")
+
+
+async def test_a_former_id_finds_its_patient_only_until_another_one_has_it(mesh):
+    north = await mesh.founder(issuer="N")
+    node = await client_of(north)
+    await call(node.store, dataset(1, **KARL, PatientID="8"))
+    changed = {"7": [PatientId("8", "N")]}
+    north.service.finder.former_ids = FormerIds(lambda _: (), lambda old: changed.get(old, ()))
+    assert names(await call(node.find, PatientID="7")) == ["Beispiel^Karl"]
+    await call(node.store, dataset(2, **EVA))
+    assert names(await call(node.find, PatientID="7")) == ["Muster^Eva"]
+
+
+async def test_an_empty_result_has_the_hint_of_the_command(mesh):
+    node = await client_of(await mesh.founder())
+    await call(node.store, dataset(1, **EVA))
+    found = await call(node.find, PatientName="Muster")
+    assert repr(found).endswith("Try PatientName='Muster*'.")
+    assert found.gaps == ()
+    assert (await call(node.find, PatientName="Muster^Eva")).hint == ""
+
+
+async def test_a_limit_warns_only_if_it_has_cut_the_result(mesh):
+    north = await mesh.founder("North")
+    node = await client_of(north)
+    await call((await client_of(await mesh.member("South", north))).store, dataset(3))
+    await call(node.store, [dataset(1), dataset(2)])
+    for limit in (3, 10_000):
+        assert len(await call(node.find, limit=limit)) == 3
+    for limit in (1, 2):
+        with pytest.warns(IncompleteWarning, match=f"limit of {limit} has cut"):
+            found = await call(node.find, limit=limit)
+        assert (len(found), found.unheard) == (limit, ())
+        assert "--json" not in repr(found)
+
+
+async def test_strangers_do_not_use_up_a_limit(mesh):
+    node = await client_of(await mesh.founder(issuer="N"))
+    strangers = [dataset(number, **KARL, IssuerOfPatientID="S") for number in (1, 2, 4, 5)]
+    await call(node.store, [*strangers[:2], dataset(3, **EVA), *strangers[2:]])
+    assert names(await call(node.find, PatientID="7", limit=1)) == ["Muster^Eva"]
+
+
+@pytest.mark.filterwarnings("ignore::meshpacs.errors.IncompleteWarning")  # while it is indexing
+async def test_a_text_query_searches_all_attributes(mesh):
+    node = await client_of(await mesh.founder())
+    await call(node.store, [dataset(1, ImageComments="left lung"), dataset(2)])
+    search = partial(call, node.find, text='"left lung"')
+    found = await until(search)
+    assert [match.StudyInstanceUID for match in found] == [STUDY]
+
+
+async def test_progress_gets_a_step_for_each_instance(mesh):
+    north = await mesh.founder("North")
+    await call((await client_of(await mesh.member("South", north))).store, SAMPLES / "98892001")
+    node = await client_of(north)
+    (found,) = await call(node.find)
+    shown = []
+
+    def progress(steps, total):
+        shown.append((len(list(steps)), total))
+        return ()
+
+    for _ in ("from South", "already here"):
+        assert len(await call(list, await call(node.fetch, found, progress=progress))) == 7
+    assert shown == [(7, 7), (7, 7)]
+
+
+async def test_a_match_and_a_prior_can_be_written_with_all_their_letters(mesh):
+    node = await client_of(await mesh.founder(issuer="N"))
+    person = {"SpecificCharacterSet": "ISO_IR 192", "PatientName": "Łukasz^山田"}
+    await call(node.store, [dataset(1, **person), dataset(2, **person)])
+    for found in (await call(node.find), await call(node.priors, STUDY)):
+        file = BytesIO()
+        pydicom.Dataset(found[0]).save_as(file, implicit_vr=False)
+        assert pydicom.dcmread(BytesIO(file.getvalue()), force=True).PatientName == "Łukasz^山田"
+        assert "SpecificCharacterSet" not in found.rows()[0]
+
+
+@pytest.mark.skipif(not shutil.which("dcentvfy"), reason="needs dicom3tools")
+async def test_the_result_of_the_recipe_is_valid_and_agrees_with_the_images(
+    mesh, tmp_path, monkeypatch
+):
+    north = await mesh.founder()
+    node = await client_of(north)
+    await call(node.store, SAMPLES / "98892001")
+    monkeypatch.setenv("MESHPACS_HOME", str(north.home.folder))
+    manual = (ROOT / "docs/python.md").read_text("utf-8")
+    recipes = re.findall(r"```python\n(.*?)```", manual, re.DOTALL)
+    await call(exec, next(code for code in recipes if "node.store(" in code), {})
+    (found,) = await call(node.find)
+    files = {}
+    for fetched in await call(list, await call(node.fetch, found)):
+        files[fetched.Modality] = tmp_path / fetched.Modality
+        fetched.save_as(files[fetched.Modality])
+    validated = await trio.run_process(["dciodvfy", files["SR"]], capture_stderr=True, check=False)
+    compared = await trio.run_process(["dcentvfy", *files.values()], capture_stderr=True)
+    assert b"BasicTextSR" in validated.stderr
+    assert b"Error" not in validated.stderr
+    # dcentvfy itself files the accession number of a CT image under the series.
+    assert [line for line in compared.stderr.splitlines() if b"<Study> versus" not in line] == []
 
 
 async def test_errors_name_their_cause(mesh, tmp_path):
@@ -158,6 +343,9 @@ async def test_errors_name_their_cause(mesh, tmp_path):
         ({"SliceThickness": 1}, "Read it from the fetched instances"),
         ({"StudyDate": (date(2024, 1, 1), date(2024, 2, 1))}, "Write a range as"),
         ({"ttl": 0}, "TTL of 0"),
+        ({"limit": 0}, "limit of 0"),
+        ({"text": " "}, "not a text query"),
+        ({"text": "lung", "level": "series"}, "lists studies"),
     ]:
         with pytest.raises(LocalFault, match=cause):
             await call(node.find, **keys)

@@ -9,7 +9,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import Level, Record
 from meshpacs.dataset.dicom_json import dicom_json, keyword_of, readable, tag_text
-from meshpacs.query.parser import clean_key, is_key, parse_keys, parse_query
+from meshpacs.query.parser import clean_key, is_key, is_numeric_key, parse_keys, parse_query
 from meshpacs.query.query import QueryPurpose, Rules
 
 REQUEST, STEP, CODES, CODE = 0x0040_0275, 0x0040_0009, 0x0040_0008, 0x0008_0100
@@ -209,3 +209,8 @@ def test_another_ae_is_asked_for_the_code_or_the_quoted_name(typed: str, sent: s
 def test_a_key_with_an_ambiguous_date_is_refused() -> None:
     with pytest.raises(LocalFault, match="several days"):
         clean_key("StudyDate=01-02-2024", date(2026, 12, 28))
+
+
+def test_a_key_is_numeric_by_its_vr_however_it_is_written():
+    assert all(map(is_numeric_key, ["SeriesNumber", "patientweight", "0010,1030"]))
+    assert not any(map(is_numeric_key, ["PatientID", "ProcedureCodeSequence.CodeValue"]))

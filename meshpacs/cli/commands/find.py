@@ -5,7 +5,6 @@ silent (PROTOCOL 5.4).
 """
 
 import re
-from collections.abc import Iterable
 
 import click
 
@@ -17,6 +16,7 @@ from meshpacs.admin_client.completeness import (
     missing_answer,
     not_indexed,
 )
+from meshpacs.admin_client.search_hints import name_hint, shared_id_hint
 from meshpacs.admin_client.studies import all_matches
 from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import (
@@ -171,7 +171,7 @@ def find(
     yield from _found_lines(found)
     if keep:
         yield (KEPT if "kept" in found else "No clinic's answer is missing, so nothing is kept.")
-    if not found["matches"] and (advice := _advice(keys)):
+    if not found["matches"] and (advice := name_hint(keys, _shell_key)):
         yield advice
 
 
@@ -187,21 +187,16 @@ def reindex(home: Home) -> Output:
     yield f"The text index was emptied; {count_studies(view['pending'])} to index."
 
 
-def _advice(keys: Iterable[str]) -> str:
-    """Advice for finding a patient whose name was typed in part, or in its displayed form."""
-    for key in keys:
-        keyword, _, name = key.partition("=")
-        family = re.split(r"[\s,^]", name.strip())[0]
-        if keyword.lower() == "patientname" and family and "*" not in name:
-            wider = quoting.quote(f"PatientName={family}*")
-            return f"Names must match in full, as FAMILY^GIVEN. Try {wider}."
-    return ""
+def _shell_key(keyword: str, value: str) -> str:
+    return quoting.quote(f"{keyword}={value}")
 
 
 def _found_lines(found: Json) -> Lines:
     """Yield the matches, and always how complete they are."""
     if found["matches"]:
         yield _matches_table(found)
+    if hint := shared_id_hint(found):
+        yield Line(hint, "bold yellow")
     members = found["report"]["members"] if found["report"] else ()
     covered = {
         missing_answer(member) for member in members if (member.get("absence") or {}).get("covered")

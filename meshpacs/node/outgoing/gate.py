@@ -40,6 +40,7 @@ from meshpacs.common.limits import MAX_NAME_CHARACTERS
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.byte_stream import Read
+from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.audit_log import MATCHED, SENT_TO, AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.data_set import DataSet, Leaf, data_set_of, in_memory, needs_padding
@@ -406,9 +407,10 @@ class OpenStudy:
         """Write the corrected files into a folder; see `export_study`."""
         return export_study(self._contents, only or self.entries(), folder, self._read_correction())
 
-    def tar_file(self) -> Iterator[bytes]:
-        """The corrected files as a tar file."""
-        yield from pack_study(self._contents, self.entries(), self._read_correction())
+    def tar_file(self, selection: Selection | None = None) -> Iterator[bytes]:
+        """The corrected files, or the selected ones, as a tar file."""
+        entries = self.entries() if selection is None else selection.of(self.entries())
+        yield from pack_study(self._contents, entries, self._read_correction())
 
     # ------------------------------------------------------------ as stored
 

@@ -367,12 +367,18 @@ class Retrievals:
         open_study = partial(self._open, study_uid, is_part=is_part)
         return await self._metadata.find(open_study, selection, can_warn=can_warn)
 
-    async def tar_file(self, study_uid: str) -> Iterator[bytes]:
-        """A study's files, for a caller whose folders this node cannot open."""
+    async def tar_file(
+        self,
+        study_uid: str,
+        *,
+        series: frozenset[str] = frozenset(),
+        instances: frozenset[str] = frozenset(),
+    ) -> Iterator[bytes]:
+        """A study's files, or some of them, for a caller whose folders this node cannot open."""
         study = await self._open(study_uid, export=True)
 
         def pieces() -> Iterator[bytes]:
             with self._context.events.reading(study_uid):
-                yield from study.tar_file()
+                yield from study.tar_file(Selection(study_uid, series, instances))
 
         return pieces()
