@@ -1,5 +1,6 @@
 """The view "Studies" in Chromium."""
 
+import io
 import re
 import zipfile
 
@@ -95,7 +96,38 @@ def test_a_zip_bomb_is_refused_as_by_an_import(nodes, open_page, tmp_path):
     page = open_page(nodes[0], "/upload", role="staff")
     page.locator("input[multiple]").set_input_files([tmp_path / "bomb.zip", tmp_path / "liar.zip"])
     page.get_by_text("bomb.zip: 1: It would expand more than 200 times").wait_for()
-    page.get_by_text("liar.zip: 1: The zip file cannot be read here").wait_for()
+    page.get_by_text("liar.zip: 1: This file is damaged.").wait_for()
+
+
+def _zip_with_damage(method):
+    """A zip file whose member `sound` is intact. Each other one is named after its damage."""
+    packed = io.BytesIO()
+    names = ("pixels", "longer", "shorter", "header", "start", "sound")
+    with zipfile.ZipFile(packed, "w", method, compresslevel=0) as file:  # any pixels inflate
+        for number, name in enumerate(names, 20 + method * 10):
+            file.writestr(name, instance(number, study=HERE, size=200_000))
+        file.getinfo("longer").file_size -= 1
+        file.getinfo("shorter").file_size += 1
+        places = {member.filename: member.header_offset for member in file.infolist()}
+    data = bytearray(packed.getvalue())
+    data[places["pixels"] + 5000] ^= 1
+    data[places["header"] : places["header"] + 30] = bytes(30)
+    data[places["start"] + 30 + len("start")] ^= 0b110  # no valid type of a deflate block
+    return data
+
+
+@pytest.mark.parametrize("method", [zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED])
+def test_damaged_files_of_a_zip_file_are_refused_by_name_and_the_others_stored(
+    nodes, open_page, tmp_path, method
+):
+    (tmp_path / "cd.zip").write_bytes(_zip_with_damage(method))
+    page = open_page(nodes[0], "/upload", role="staff")
+    page.locator("input[multiple]").set_input_files(tmp_path / "cd.zip")
+    page.get_by_label("A patient of this clinic").check()
+    page.get_by_role("button", name="Store the images").click()
+    page.get_by_text("1 image is stored. 5 files were refused.").wait_for()
+    for name in ("pixels", "longer", "shorter", "header", "start"):
+        assert page.get_by_text(f"cd.zip: {name}: This file is damaged.").is_visible()
 
 
 def test_zip64_is_read_and_a_bad_zip_file_keeps_no_other_out(

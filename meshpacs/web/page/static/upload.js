@@ -1,6 +1,6 @@
 // The view "Upload": sends the DICOM files of folders, zip files and CDs.
 
-import { members, unpack, ZipBomb } from "./zip.js";
+import { DamagedMember, members, unpack, ZipBomb } from "./zip.js";
 
 const drop = document.getElementById("drop");
 const state = document.getElementById("state");
@@ -73,6 +73,7 @@ async function filesIn(name, open) {
 }
 
 async function refuseZip(error) {
+  if (error instanceof DamagedMember) throw new Error(texts.damaged);
   throw new Error(error instanceof ZipBomb ? words("zip_bomb", { n: limits.ratio }) : texts.bad_zip);
 }
 

@@ -1,7 +1,7 @@
 /** Reads zip files, including Zip64, without loading them whole. Sections are those of APPNOTE.TXT. */
 
 /** @typedef {{any: number, ratio: number, directory: number}} Limits */
-/** @typedef {{name: string, method: number, size: number, unpacked: number, place: number}} Member */
+/** @typedef {{name: string, method: number, size: number, unpacked: number, place: number, crc: number}} Member */
 
 const END_SIGNATURE = 0x06054b50;
 const END_BYTES = 22;
@@ -9,11 +9,36 @@ const MAX_COMMENT_BYTES = 0xffff;
 const LOCATOR_SIGNATURE = 0x07064b50;
 const LOCATOR_BYTES = 20;
 const ENTRY_SIGNATURE = 0x02014b50;
+const HEADER_SIGNATURE = 0x04034b50;
+const HEADER_BYTES = 30;
+const STORED = 0;
+const DEFLATED = 8;
 const ZIP64_FIELD = 0x0001;
 const IN_ZIP64_FIELD = 0xffffffff;
+const CRC_POLYNOMIAL = 0xedb88320;
 
-/** The data would expand beyond the limits. Any other error of this module means that it is unreadable. */
+/** The data would expand beyond the limits. */
 export class ZipBomb extends Error {}
+
+/** A member is not what was packed. Errors other than these two mean that the zip file is unreadable. */
+export class DamagedMember extends Error {}
+
+const CRC_TABLE = Int32Array.from({ length: 256 }, (_, byte) => {
+  let crc = byte;
+  for (let bit = 0; bit < 8; bit += 1) crc = crc & 1 ? CRC_POLYNOMIAL ^ (crc >>> 1) : crc >>> 1;
+  return crc;
+});
+
+/**
+ * Continue a CRC-32 (4.4.7), which begins at 0.
+ * @param {Uint8Array} bytes
+ * @param {number} before
+ */
+function crc32(bytes, before) {
+  let crc = ~before;
+  for (let at = 0; at < bytes.length; at += 1) crc = CRC_TABLE[(crc ^ bytes[at]) & 0xff] ^ (crc >>> 8);
+  return ~crc >>> 0;
+}
 
 /** @type {(zip: Blob, start: number, length: number) => Promise<DataView>} */
 const read = async (zip, start, length) => new DataView(await zip.slice(start, start + length).arrayBuffer());
@@ -72,6 +97,7 @@ export async function members(zip, limits) {
     const member = {
       name: new TextDecoder().decode(list.buffer.slice(at + 46, nameEnd)),
       method: list.getUint16(at + 10, true),
+      crc: list.getUint32(at + 16, true),
       size: list.getUint32(at + 20, true),
       unpacked: list.getUint32(at + 24, true),
       place: list.getUint32(at + 42, true),
@@ -86,22 +112,59 @@ export async function members(zip, limits) {
 }
 
 /**
- * The content of a member (4.3.7).
+ * A stream that passes a member's content on, and fails unless it has the declared length and CRC.
+ * @param {Member} member
+ * @returns {TransformStream<Uint8Array, Uint8Array>}
+ */
+function contentCheck(member) {
+  let length = 0;
+  let crc = 0;
+  return new TransformStream({
+    transform(piece, out) {
+      length += piece.length;
+      if (length > member.unpacked) throw new DamagedMember();
+      crc = crc32(piece, crc);
+      out.enqueue(piece);
+    },
+    flush() {
+      if (length !== member.unpacked || crc !== member.crc) throw new DamagedMember();
+    },
+  });
+}
+
+/**
+ * Inflate and check a member's data.
+ * @param {Blob} data
+ * @param {Member} member
+ */
+async function inflate(data, member) {
+  const check = contentCheck(member);
+  const inflated = data.stream().pipeThrough(new DecompressionStream("deflate-raw"));
+  // A response hides why its stream has failed, so the cause is taken from the pipe.
+  const [piped, content] = await Promise.allSettled([inflated.pipeTo(check.writable), new Response(check.readable).blob()]);
+  if (piped.status === "rejected") {
+    const isInvalidDeflate = piped.reason instanceof TypeError;
+    throw isInvalidDeflate ? new DamagedMember() : piped.reason;
+  }
+  if (content.status === "rejected") throw content.reason;
+  return content.value;
+}
+
+/**
+ * The checked content of a member (4.3.7).
  * @param {Blob} zip
  * @param {Member} member
  * @param {Limits} limits
  */
 export async function unpack(zip, member, limits) {
   if (isBomb(member, limits)) throw new ZipBomb();
-  const head = await read(zip, member.place, 30);
+  const head = await read(zip, member.place, HEADER_BYTES);
+  if (head.byteLength < HEADER_BYTES || head.getUint32(0, true) !== HEADER_SIGNATURE) throw new DamagedMember();
   if (head.getUint16(6, true) & 1) throw new Error("encrypted");
-  const start = member.place + 30 + head.getUint16(26, true) + head.getUint16(28, true);
+  const start = member.place + HEADER_BYTES + head.getUint16(26, true) + head.getUint16(28, true);
   const data = zip.slice(start, start + member.size);
-  if (member.method === 0) return data;
-  if (member.method !== 8) throw new Error("unknown compression method");
-  let left = member.unpacked;
-  const asDeclared = new TransformStream({
-    transform: (piece, out) => ((left -= piece.length) < 0 ? out.error() : out.enqueue(piece)),
-  });
-  return new Response(data.stream().pipeThrough(new DecompressionStream("deflate-raw")).pipeThrough(asDeclared)).blob();
+  if (member.method === DEFLATED) return inflate(data, member);
+  if (member.method !== STORED) throw new Error("unknown compression method");
+  await data.stream().pipeThrough(contentCheck(member)).pipeTo(new WritableStream());
+  return data;
 }
