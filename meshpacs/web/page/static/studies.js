@@ -7,6 +7,12 @@ const state = document.getElementById("state");
 const marks = document.getElementById("marks");
 const pager = document.getElementById("pager");
 
+/** Selected text keeps the list from refreshing for this long at most. */
+const LONGEST_PAUSE_S = 30;
+
+/** A click this soon after a row has moved was aimed at the row that was there before. */
+const REACTION_MS = 700;
+
 search.querySelector(".filters").addEventListener("change", ({ target }) => {
   if (target.name === "period") search.since.value = search.until.value = "";
   search.requestSubmit();
@@ -14,18 +20,16 @@ search.querySelector(".filters").addEventListener("change", ({ target }) => {
 
 // ---------------------------------------------------------------- the list
 
-/** Show a newer list. The row that a user is about to click stays where it is. */
+const boxes = () => [...rows.querySelectorAll(".pick input")];
+
+/** Replace the rows. A tick stays with its study, and ends if that leaves the list. */
 function showRows(html) {
   const picked = pickedStudies();
-  const near = rows.querySelector("tr:focus-within") ?? rows.querySelector("tr:hover");
-  const box = near?.querySelector(".pick input");
-  const before = near?.getBoundingClientRect().top;
   rows.innerHTML = html;
-  for (const each of rows.querySelectorAll(".pick input")) each.checked = picked.includes(each.value);
+  for (const box of boxes()) box.checked = picked.includes(box.value);
+  if (pickedStudies().length < picked.length) pickedGone.hidden = false;
   showSelection();
   offerListedModalities();
-  const after = box && document.getElementById(box.id)?.closest("tr").getBoundingClientRect().top;
-  if (after) scrollBy({ top: after - before, behavior: "instant" });
 }
 
 /** Move the modalities of other clinics' studies to the top of the filter. */
@@ -40,7 +44,8 @@ function offerListedModalities() {
 }
 
 function pickedStudies() {
-  return [...rows.querySelectorAll(".pick :checked")].map((box) => box.value);
+  const picked = boxes().filter((box) => box.checked);
+  return [...new Set(picked.map((box) => box.value))]; // a study with two patients has two rows
 }
 
 /** Read a response that has one JSON object in each line. */
@@ -55,18 +60,45 @@ async function* events(response) {
   if (text) yield JSON.parse(text); // a refusal
 }
 
-let shown = {};
+let shown = { seen: marks?.seen.value };
 
-/** Show the parts of the list that have changed, and keep the focus. */
+/** Show the parts of the list that have changed. The focus and the row that a user is about to click stay. */
 function show(event) {
   const focused = document.activeElement.id;
+  const near = rows.querySelector("tr:hover") ?? rows.querySelector("tr:focus-within");
+  const uid = near?.querySelector(".pick input")?.value;
+  const before = near?.getBoundingClientRect().top;
   if (event.state !== shown.state) state.innerHTML = event.state;
   if (event.pager !== shown.pager) pager.innerHTML = event.pager;
   if (event.rows !== shown.rows) showRows(event.rows);
+  const after = uid && rowPlaces().get(uid);
+  if (after !== undefined) scrollBy({ top: after - before, behavior: "instant" });
   if (focused) document.getElementById(focused)?.focus({ preventScroll: true });
-  if (marks) marks.seen.value = event.seen;
   shown = event;
 }
+
+/** The distance of each row from the top of the window, by the UID of its study. */
+function rowPlaces() {
+  return new Map(boxes().map((box) => [box.value, box.closest("tr").getBoundingClientRect().top]));
+}
+
+let moved = { studies: new Set(), at: 0 };
+
+/** Show a list that the user does not expect: mark its new rows, and note those that have moved. */
+function showRefreshed(event) {
+  const before = rowPlaces();
+  show(event);
+  for (const box of boxes()) if (!before.has(box.value)) box.closest("tr").className = "new";
+  const hasMoved = ([uid, top]) => !before.has(uid) || Math.abs(top - before.get(uid)) > 1;
+  moved = { studies: new Set([...rowPlaces()].filter(hasMoved).map(([uid]) => uid)), at: performance.now() };
+}
+
+// Scrolling cannot always hold a row in place: the list may be short, or the row may be gone.
+rows.addEventListener("click", (event) => {
+  const isByPointer = event.detail > 0;
+  const uid = event.target.closest("tr")?.querySelector(".pick input")?.value;
+  if (isByPointer && moved.studies.has(uid) && performance.now() - moved.at < REACTION_MS) event.preventDefault();
+});
 
 /** Ask all clinics. In the background only the final list is shown, and the session may end. */
 async function listOthers(inBackground = false) {
@@ -74,7 +106,8 @@ async function listOthers(inBackground = false) {
   const response = await fetch(table.dataset.more, { headers });
   for await (const event of events(response)) {
     if (event.what) throw new Error(`${event.what} ${event.mend}`);
-    if (!inBackground || event.event === "found") show(event);
+    if (!inBackground) show(event);
+    else if (event.event === "found") showRefreshed(event);
   }
 }
 
@@ -83,13 +116,17 @@ function showError(error) {
   shown.state = null;
 }
 
-/** Let new studies appear on the first page, but not while a user works with selected ones. */
+let pausedS = 0;
+
+/** Keep the first page up to date. New rows would undo a selection of text, so that delays them. */
 async function refresh() {
-  if (!document.hidden && !pickedStudies().length && getSelection().isCollapsed) {
-    const boxes = () => [...rows.querySelectorAll(".pick input")];
-    const before = new Set(boxes().map((box) => box.value));
+  const intervalS = Number(table.dataset.refreshS);
+  const text = getSelection();
+  pausedS += intervalS;
+  const canWait = !text.isCollapsed && text.containsNode(rows, true) && pausedS + intervalS <= LONGEST_PAUSE_S;
+  if (!document.hidden && !canWait) {
+    pausedS = 0;
     await listOthers(true).catch(showError);
-    for (const box of boxes()) if (!before.has(box.value)) box.closest("tr").className = "new";
   }
   refreshLater();
 }
@@ -106,13 +143,25 @@ else listOthers().catch(showError).then(refreshLater);
 const selection = document.querySelector(".selection");
 const transfers = document.getElementById("transfers");
 const compare = selection.querySelector("[data-images]");
+const pickedGone = document.getElementById("picked-gone");
 let running = 0;
 
-rows.addEventListener("change", showSelection);
+rows.addEventListener("change", () => {
+  pickedGone.hidden = true;
+  if (marks && !marks.all.checked) noteSeen();
+  showSelection();
+});
+marks?.all.addEventListener("change", noteSeen);
+
+/** Have a mark skip the studies that arrive or change after the user's tick. */
+function noteSeen() {
+  marks.seen.value = shown.seen;
+}
 
 function showSelection() {
   const picked = pickedStudies();
   selection.hidden = !picked.length;
+  if (marks && !picked.length) marks.all.checked = false;
   selection.querySelector("output").value = picked.length;
   compare.hidden = picked.length !== 2;
   const [first, second] = picked.map(encodeURIComponent);
@@ -156,7 +205,7 @@ async function transferAll({ action, machine, what }) {
     await transfer(action, new URLSearchParams({ study: uid, machine: machine ?? "" }), line);
   }
   running -= 1;
-  if (!machine) listOthers().catch(showError); // more studies are here
+  if (!machine) listOthers(true).catch(showError); // more studies are here
 }
 
 /** A line with the study's name, a bar and a button that stops the transfer. */
