@@ -54,8 +54,10 @@ class Clinic(Frozen):
 def own_clinic(texts: Texts, status: StatusView, copies: CopiesView) -> Clinic:
     """This node's clinic."""
     archive = status.archive
-    facts = [
-        (texts("mesh.studies"), texts.number(archive.studies)),
+    facts = [(texts("mesh.studies"), texts.number(archive.studies))]
+    if copies.on:
+        facts.append((texts("mesh.our_studies"), texts.number(copies.studies)))
+    facts += [
         (texts("mesh.held_for_others"), texts.number(copies.held)),
         (texts("mesh.free"), texts.size(archive.disk_free_bytes)),
     ]

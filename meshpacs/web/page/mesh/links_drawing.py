@@ -104,9 +104,8 @@ def draw_links(texts: Texts, members: Sequence[Clinic], overlay: OverlayView, ri
 def _label(texts: Texts, member: Clinic) -> Label:
     state = member.state_words(texts)
     brief = texts("mesh.off") if member.state == "off" else ""
-    return Label(
-        member.name, member.state, member.rates or state, brief=brief, node=member.node.hex()
-    )
+    detail = f"{state}, {member.rates}" if member.rates else state
+    return Label(member.name, member.state, detail, brief=brief, node=member.node.hex())
 
 
 def _layout(
