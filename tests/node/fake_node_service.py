@@ -438,7 +438,7 @@ class FakeNodeService:
         self.forwarding = canned(Forwarding, lambda *_: None, {"views": ()})
         self.prefetch = canned(Prefetcher, lambda *_: None, answers)
         self.copies.popular = part(PopularStudies, of_mesh=POPULAR, of_node=[*POPULAR.studies])
-        self.study_states = part(StudyStates, of=STUDY_COPIES)
+        self.study_states = part(StudyStates, of=STUDY_COPIES, known_owners=frozenset())
         self.delivery = part(
             DeliveryService, share=None, shared=(SharedDestinationView("FARAWAY", SUED, "Süd"),),
             check=lambda title: SharedDestinationView(title, SUED, "Süd"),

@@ -87,6 +87,15 @@ class StudyStates(Component):
             found.update(dict.fromkeys(await studies_only_at(node, rows, self._ask)))
         return complete
 
+    async def known_owners(self, study_uid: str) -> set[NodeId]:
+        """The owners of a study, as far as this node knows them without asking a member."""
+        ownership = self._ownership
+
+        def read() -> set[NodeId]:
+            return ownership.known_owners(study_uid) if ownership.knows_owners(study_uid) else set()
+
+        return await self._context.executor.read(read)
+
     async def wanted(self, study_uid: str) -> int:
         """How many clinics should hold a study; 0 if this node has no record of it."""
         leases = await self.leases(study_uid)

@@ -1,7 +1,8 @@
 """Studies and Patient IDs as all views show them."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, replace
@@ -18,6 +19,7 @@ from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import Timeline
 from meshpacs.node.patients.views import Comparison, Relation
 from meshpacs.query.merge import Match
+from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query, Snippet
 from meshpacs.query.reported_images import NO_IMAGES
 
@@ -57,6 +59,7 @@ class StudyRow(Frozen):
     at_least: bool
     """Whether the study may have more images than counted, as clinics hold different ones."""
     clinics: tuple[Clinic, ...]
+    """The holders, owners first."""
     snippet: Snippet | None = None
     is_mixed: bool = False
 
@@ -105,7 +108,7 @@ def study_row(node: WholeNode, match: Match, names: Mapping[NodeId, str]) -> Stu
                 holder in match.partial,
                 holder in match.owners,
             )
-            for holder in match.holders
+            for holder in sorted(match.holders, key=lambda holder: holder not in match.owners)
         ),
         snippet=match.snippet,
         is_mixed=node.patients.is_mixed(match.patients),
@@ -153,3 +156,22 @@ async def find_study(node: WholeNode, study_uid: str) -> tuple[Match, ...]:
     query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
     here = await node.finder.find_quickly(query, local_only=True)
     return here.matches or (await node.finder.find_quickly(query)).matches
+
+
+async def find_owners(node: WholeNode, study_uid: str) -> set[NodeId]:
+    """A study's owners; empty if this node does not know them, and none of them answers."""
+    if known := await node.study_states.known_owners(study_uid):
+        return known
+    # Only in a sorted list do holders say whether they own a study.
+    query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),), order=NEWEST_FIRST)
+    try:
+        found = await node.finder.find_quickly(query, names_patient=True)
+    except Unavailable:
+        return set()
+    return {owner for match in found.matches for owner in match.owners}
+
+
+def clinic_names(node: WholeNode, members: Iterable[NodeId]) -> list[str]:
+    """The names of these members, sorted."""
+    names = node.names()
+    return sorted(names.get(member) or short(member) for member in members)

@@ -69,8 +69,8 @@ def test_images_of_another_clinic_are_scrolled_together_with_those_here(nodes, o
     now, earlier = page.get_by_label("Picture 1"), page.get_by_label("Picture 2")
     now.get_by_text("Image 5 of 10").wait_for()
     earlier.get_by_text("Image 3 of 5").wait_for()
-    # If the other clinic answers late, its images are here before the page says where they are.
-    earlier.get_by_text(re.compile("^(from Clinic 1|here)$")).wait_for()
+    earlier.get_by_text("from Clinic 1", exact=True).wait_for()
+    now.get_by_text("here", exact=True).wait_for()
     for picture in (now, earlier):
         assert picture.get_by_text("Muster, <b>Eva</b>").is_visible()
         assert picture.get_by_text("1970-02-14").is_visible()

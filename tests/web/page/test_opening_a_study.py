@@ -46,7 +46,8 @@ def searches(monkeypatch):
 
 async def shown(person):
     """For each list that the page gets, the patients' names by Instance Number."""
-    *lists, end = (await person.get(f"/images/{STUDY}/contents")).lines
+    events = (await person.get(f"/images/{STUDY}/contents")).lines
+    *lists, end = (event for event in events if event["event"] != "owners")
     assert end == {"event": "end", "missing": []}
     return [
         {

@@ -11,7 +11,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp
 
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.common.ids import SECOND, Micros, short
+from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, first_text, stripped_text, tag_of
@@ -37,7 +37,13 @@ from meshpacs.query.query import Query
 from meshpacs.query.reported_images import REPORT_MODALITIES, late_images
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.mesh.copies_drawing import draw_holders
-from meshpacs.web.page.study_rows import find_study, issuer_name, study_row
+from meshpacs.web.page.study_rows import (
+    clinic_names,
+    find_owners,
+    find_study,
+    issuer_name,
+    study_row,
+)
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -180,7 +186,8 @@ class Images(Views):
         """Stream a study's series: first from the clinics that answer quickly, then from all.
 
         The annotations on its images follow; those in this archive are sent at once. The query
-        parameter `later` says that the view was loaded earlier, or without this study.
+        parameter `later` says that the view was loaded earlier, or without this study. Owners
+        that this node does not know are asked for at the end.
         """
         study = check_uid(request.path_params["study"])
         texts = texts_of(request)
@@ -191,6 +198,7 @@ class Images(Views):
             sent: Json = {}
             early = await self._early.take(study)
             result = early or await self._node.retrievals.list_instances(study, RETURNED)
+            owners = await self._node.study_states.known_owners(study)
 
             async def send_annotations(*, here: bool = False) -> None:
                 marks = await self.annotations(texts, study, result, here=here)
@@ -202,7 +210,9 @@ class Images(Views):
                 if result.matches and (found := self.describe(texts, result)) != sent:
                     await self._begin_viewing(study, found)
                     digest = study_digest(result.matches)
-                    await send({"event": "contents", **found, "digest": digest})
+                    await send(
+                        {"event": "contents", **found, "digest": digest, **self._owned_by(owners)}
+                    )
                     sent = found
                     await send_annotations(here=True)
 
@@ -222,11 +232,20 @@ class Images(Views):
             lacking = await awaited(self._node, study)
             more = self._absence(study, result) | ({"awaited": lacking} if lacking else {})
             await send({"event": "end", "missing": self._missing(result), **more})
+            if result.matches and not owners and (owners := await find_owners(self._node, study)):
+                await send({"event": "owners", **self._owned_by(owners)})
             # The states at other clinics come last, as the answer may take long.
             if any(_is_state(match) and not self._is_here(match) for match in result.matches):
                 await send_annotations()
 
         return EventStream(work)
+
+    def _owned_by(self, owners: set[NodeId]) -> Json:
+        """The part of an event that names a study's owners; empty if they are unknown."""
+        if not owners:
+            return {}
+        is_ours = owners == {self._node.node}
+        return {"owners": {"names": clinic_names(self._node, owners), "is_ours": is_ours}}
 
     async def _begin_viewing(self, study: str, contents: Json) -> None:
         """Tell the node the order of the images, and which one the viewer will show first."""
@@ -257,7 +276,7 @@ class Images(Views):
             "limited": bool(result.withholding),
             "erased": is_withdrawn and not erasures.is_restricted(study),
             "restricted": is_withdrawn and erasures.is_restricted(study),
-            "blocked_by": sorted(self._node.names().get(node) or short(node) for node in blocking),
+            "blocked_by": clinic_names(self._node, blocking),
         }
         return {name: value for name, value in reasons.items() if value}
 

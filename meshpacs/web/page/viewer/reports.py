@@ -24,7 +24,7 @@ from meshpacs.node.core.view_json import to_json
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query
 from meshpacs.query.reported_images import NO_IMAGES
-from meshpacs.web.page.study_rows import find_study, study_row
+from meshpacs.web.page.study_rows import clinic_names, find_owners, find_study, study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
     Views,
@@ -88,7 +88,9 @@ class ReportViews(Views):
     @get("/images/{study}/reports/prior")
     async def of_prior(self, request: Request) -> Response:
         """A study's signed reports as HTML, for the panel of the study that it is compared with."""
-        html = self._writer.write(request, "prior_reports.html", **await self._values(request))
+        values = await self._values(request)
+        owners = clinic_names(self._node, await find_owners(self._node, values["study"]))
+        html = self._writer.write(request, "prior_reports.html", owners=owners, **values)
         return JSONResponse({"html": html}, headers=HEADERS)
 
     @post("/images/{study}/reports/draft", UserRole.STAFF)

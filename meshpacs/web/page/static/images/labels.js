@@ -68,7 +68,7 @@ export class Labels {
     return this.#element.querySelector(`[data-part="${name}"]`);
   }
 
-  /** Write the person of an image, the study, and where it is. */
+  /** Write the person of an image, the study, and where it is from. */
   describe(person, series) {
     if (!series) return ["who", "where", "prior"].forEach((name) => this.#part(name).replaceChildren());
     const first = document.createElement("span");
@@ -78,8 +78,14 @@ export class Labels {
     const lines = [first, ...others.map((content) => isolated("span", ...content))];
     this.#part("who").replaceChildren(...lines);
     this.#set("prior", series.study.label);
-    const from = this.#texts.from.replace("{clinics}", series.clinics.join(", "));
-    this.#part("where").textContent = series.here ? this.#texts.here : from;
+    this.#set("where", this.#origin(series));
+  }
+
+  /** The owners of a series, if they are known. A clinic that only holds a copy is never named. */
+  #origin({ study: { owners }, here }) {
+    if (!owners) return "";
+    if (owners.is_ours && here) return this.#texts.here;
+    return this.#texts.from.replace("{clinics}", () => owners.names.join(", "));
   }
 
   #set(name, text) {
@@ -92,6 +98,7 @@ export class Labels {
     const texts = this.#texts;
     const { series, stack, index, zoom, orientation, drawnFrame } = picture;
     const { document, isLossy } = picture.drawnImage ?? {};
+    if (series) this.#set("where", this.#origin(series)); // the owners may be known later
     const edges = document && turnedEdges(edgeLetters(document), orientation);
     for (const side of ["left", "right", "top", "bottom"]) this.#set(side, edges?.[side] ?? "");
     const side = document ? sideAndView(document) : "";

@@ -28,6 +28,8 @@ async function load(study, response, { isAgain = false, isWithdrawn = false } = 
   for await (const line of lines(response.body)) {
     const event = JSON.parse(line);
     if (event.event === "error") throw new Error(`${event.what} ${event.mend}`);
+    if (event.owners) study.setOwners(event.owners);
+    if (event.event === "owners") continue;
     if (event.event === "marks") study.setStates(event);
     else if (event.event === "contents" && isAgain) newest = event; // the first answers may lack images
     else if (event.event === "contents") study.update(event);

@@ -25,6 +25,8 @@ export class Study {
   /** The entries of the list: the series of `contents` or their parts, with `key`, `frames` and `gaps`. */
   series = [];
   states = new PresentationStates();
+  /** The `names` of its owners, and whether it `is_ours` alone; null while they are unknown. */
+  owners = null;
   /** Why there is nothing to show. */
   problem = "";
   /** How many images a modality has announced, and not sent. */
@@ -161,6 +163,11 @@ export class Study {
   setStates(read) {
     this.states = new PresentationStates(read);
     this.#viewer.refresh(this);
+  }
+
+  setOwners(owners) {
+    this.owners = owners;
+    if (this.contents) this.#viewer.refresh(this);
   }
 
   /** The series that the page's address names, such as a new attachment. */

@@ -95,9 +95,9 @@ async function show(channel, node) {
   };
   const showContents = async (loading = get("/contents")) => {
     const contents = await loading;
-    const from = { here: false, clinics: [clinic] };
+    study.owners = { names: [clinic], is_ours: false }; // a link's visitor knows only the clinic that has made it
     source.renew();
-    study.update({ ...contents, series: contents.series.map((each) => ({ ...each, ...from })) });
+    study.update({ ...contents, series: contents.series.map((each) => ({ ...each, here: false })) });
     return contents;
   };
   const showStates = async () => study.setStates(await get("/marks").catch(() => ({ complete: false })));
