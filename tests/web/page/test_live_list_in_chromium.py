@@ -91,7 +91,7 @@ def test_a_list_with_ticks_refreshes_and_a_vanished_study_loses_its_tick(studies
     expect(studies.box(new)).to_be_visible()
     expect(studies.box(erased)).to_have_count(0)
     assert studies.ticked() == [stays]
-    expect(page.locator(".selection")).to_contain_text("A selected study is no longer in the list.")
+    expect(page.get_by_text("A selected study is no longer in the list.")).to_be_visible()
     page.get_by_text("Report needed?").click()
     studies.mark()
     expect(page.get_by_role("status").first).to_have_text(

@@ -13,9 +13,11 @@ from meshpacs.node.health.clinic_views import ClinicsView
 from meshpacs.node.health.views import Verdict
 from meshpacs.query.query import Status
 from meshpacs.web.page.mesh.clinics import Clinic
+from meshpacs.web.page.mesh.links_drawing import _label
 from meshpacs.web.page.mesh.mesh_summary import summary
 from meshpacs.web.page.texts import languages, texts_in
 from meshpacs.web.users import UserRole
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.health.monitored_nodes import has_verdict
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
@@ -145,3 +147,38 @@ async def test_only_administrators_see_shared_health_and_unknown_is_never_green(
         await has_verdict(north, "South", Verdict.STOPPED, absent=True)
         page, _ = await _shown(north, tmp_path / "off")
         assert re.search(r"unknown: switched off\s*<small>Last report, [\w ]+: backup", page)
+
+
+async def test_a_notice_shows_its_subject_and_folds_only_its_remedy(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        notes = (Problem(Health.FINE, "The lamp is dim.", "Change the bulb."),)
+        health = replace(await nord.service.health.report(), notes=notes)
+
+        async def report(_self):
+            return health
+
+        monkeypatch.setattr(type(nord.service.health), "report", report)
+        browser = Browser(nord.service, tmp_path)
+        await browser.sign_in()
+        shown = (await browser.get("/mesh")).body.decode()
+    assert "<summary>Notice: The lamp is dim.</summary><small>Change the bulb.</small>" in shown
+
+
+@pytest.mark.expensive
+async def test_each_count_of_studies_says_what_it_counts(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(copies_least=2)
+        sued = await mesh.member("Sued", nord)
+        await sued.take_in(tmp_path / "files", {"1": instance(1)})
+        await nord.fetch(STUDY)
+        browser = Browser(nord.service, tmp_path)
+        await browser.sign_in()
+        shown = (await browser.get("/mesh")).body.decode()
+    assert "<dt>All studies stored here</dt><dd>1</dd>" in shown
+    assert "<dt>Our studies</dt><dd>0</dd>" in shown
+
+
+def test_a_card_keeps_its_state_during_a_transfer():
+    busy = _clinic("Sued", rates="3 MB/s in, 0 kB/s out")
+    assert _label(texts_in("en"), busy).detail == "online, 3 MB/s in, 0 kB/s out"
