@@ -135,7 +135,7 @@ export class Frames {
   async #failure(frame, error) {
     const isRefused = error.status >= 400 && error.status < 500;
     const document = isRefused && (await this.source.metadata(frame.instance).catch(() => null));
-    if (document && !attributes.hasPixels(document)) error.reason = "pixels_absent";
+    if (document && !attributes.hasPixels(document)) error.reason = "no_picture";
     return { error };
   }
 
