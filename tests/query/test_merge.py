@@ -202,6 +202,21 @@ def test_patient_counts_of_one_holder_are_not_given_for_the_mesh(
     assert not match.differing
 
 
+def test_the_asker_lists_its_own_version_once() -> None:
+    person = {"PatientName": "Muster^Anna", "PatientBirthDate": "19700214"}
+    own = study(*CT, PatientID="7", **person)
+    imported = study(*CT, PatientID="4711", **person)
+
+    def listed(rows: Rows, asker: NodeId) -> list[object]:
+        return [values(match, "PatientID") for match in merge(Level.STUDY, rows, {}, asker=asker)]
+
+    assert listed({ANNA: (imported,), BERT: (own,)}, BERT) == [[("7",)]]
+    assert listed({ANNA: (imported, own), BERT: (own,)}, BERT) == [[("7",)]]
+    assert len(listed({ANNA: (imported, own), BERT: (own,)}, ANNA)) == 2
+    stranger = study(*SR, PatientID="4711", PatientName="Brenz^Olga", PatientBirthDate="19810305")
+    assert len(listed({ANNA: (stranger, own), BERT: (own,)}, BERT)) == 2
+
+
 def test_a_repeated_study_of_one_holder_counts_once() -> None:
     rows: Rows = {ANNA: (study(*CT), study(*SR))}
     (match,) = merge(Level.STUDY, rows, {})

@@ -14,6 +14,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
 from meshpacs.mesh.fetching.manifest import Manifest, shares
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, SignedNote, origin_of, parts_of
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.store import NoteStore
 
@@ -78,27 +79,43 @@ def binding_rules(
         for signed, rule in rules_in_force(store, study_uid, owners)
         if are_unknown or signed.by_founder or signing_owner(ownership, signed) in owners
     ]
-    # An erased part leaves its manifest, which then no longer shows that it was a co-owner's.
-    left_over = [one for one in found if _is_for_erased_part(store, ownership, one.signed)]
-    if left_over and ownership.owns(study_uid):
+    if not store.table.notes.erasures(store.digest(study_uid)):
+        return found
+    if ownership.owns(study_uid):
+        # An erased part leaves its manifest, which then no longer shows that it was a co-owner's.
         in_use = archive.correction(study_uid)
-        return [one for one in found if one not in left_over or one.rule in in_use]
-    return found
+        return [
+            SignedRule(signed, rule)
+            for signed, rule in found
+            if rule in in_use
+            or ownership.shares_patients(signed.note.by)
+            or not _later_erasures(store, ownership, signed)
+        ]
+    if not ownership.remaining_owners(study_uid):
+        return found
+    # Another owner keeps the images, which must not stay with a patient whom their signer denies.
+    return [
+        SignedRule(signed, rule)
+        for signed, rule in found
+        if not any(map(is_for_wrong_patient, _later_erasures(store, ownership, signed)))
+    ]
 
 
-def _is_for_erased_part(store: NoteStore, ownership: Ownership, signed: SignedNote) -> bool:
-    """Whether another issuer has signed a correction, and then erased all that it owned."""
+def is_for_wrong_patient(erasure: SignedNote) -> bool:
+    return erasure.note.reason == EraseReason.WRONG_PATIENT
+
+
+def _later_erasures(store: NoteStore, ownership: Ownership, signed: SignedNote) -> list[SignedNote]:
+    """The notes by which the signer of a correction has since erased all that it owned."""
     owner = signing_owner(ownership, signed)
-    if owner is None or ownership.shares_patients(owner):
-        return False
-    erasures = (one.note for one in store.table.notes.erasures(signed.note.about))
-    return any(
-        note.act in ERASURES
-        and not parts_of(note)
-        and ownership.owner_of(origin_of(note)) == owner
-        and note.at_s >= signed.note.at_s
-        for note in erasures
-    )
+    return [
+        erasure
+        for erasure in store.table.notes.erasures(signed.note.about)
+        if erasure.note.act in ERASURES
+        and not parts_of(erasure.note)
+        and ownership.owner_of(origin_of(erasure.note)) == owner
+        and erasure.note.at_s >= signed.note.at_s
+    ]
 
 
 def use_notes(

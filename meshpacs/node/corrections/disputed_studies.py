@@ -7,21 +7,24 @@ Only the signed notes are used, since an importer may never get the other owner'
 from collections.abc import Collection, Iterator
 
 from meshpacs.archive.index.stored_corrections import Rule
-from meshpacs.common.ids import SECOND, Digest
-from meshpacs.common.phrases import counted
+from meshpacs.common.ids import SECOND
+from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.mesh.signed_notes.study_notes import (
-    ERASURES,
     Erasure,
     SignedNote,
     origin_of,
     parts_of,
 )
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.corrections.correction_notes import SignedRule, rules_in_force, signing_owner
-from meshpacs.node.erasure.reasons import EraseReason
+from meshpacs.node.corrections.correction_notes import (
+    SignedRule,
+    is_for_wrong_patient,
+    rules_in_force,
+    signing_owner,
+)
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.mixed_studies import patient_of
@@ -54,7 +57,6 @@ class DisputedStudies(Component):
 
     def __post_init__(self) -> None:
         self._disputes: dict[str, Dispute] = {}
-        self._checked_revision = self._store.table.revision
 
     def waiting(self) -> list[Dispute]:
         """The disputes that staff should look at, the newest first."""
@@ -66,15 +68,17 @@ class DisputedStudies(Component):
         for dispute in self._all():
             by_clinic.setdefault(dispute.clinic, []).append(dispute)
         for clinic, disputes in sorted(by_clinic.items()):
+            further = len(disputes) - NAMED_STUDIES
             yield Problem(
                 Health.DEGRADED if self._is_new(disputes[0]) else Health.FINE,
                 "{name} has corrected the patient of {count} that this clinic also owns, or says "
-                "that the patient is wrong: {studies}.",
+                "that the patient is wrong: {studies}{more}.",
                 "Ask that clinic who the patient is. Then correct or erase your own version.",
             ).format(
                 name=clinic,
                 count=counted(len(disputes), "study", "studies"),
                 studies=", ".join(dispute.study_uid for dispute in disputes[:NAMED_STUDIES]),
+                more=phrase(" and {n} more", n=further) if further > 0 else "",
             )
 
     def _all(self) -> list[Dispute]:
@@ -84,28 +88,15 @@ class DisputedStudies(Component):
     def _is_new(self, dispute: Dispute) -> bool:
         return self._store.now_s - dispute.since_s < NEW_S
 
-    def misfiled(self) -> set[Digest]:
-        """The digests of the studies that another clinic has erased as the wrong patient's."""
-        notes = self._store.table.notes
-        erasures = (erasure for act in ERASURES for erasure in notes.all(act))
-        return {erasure.note.about for erasure in erasures if self._says_misfiled(erasure)}
-
-    def _says_misfiled(self, erasure: SignedNote) -> bool:
-        is_ours = self._ownership.is_ours(origin_of(erasure.note))
-        return erasure.note.reason == EraseReason.WRONG_PATIENT and not is_ours
-
     def keep_only(self, study_uids: Collection[str]) -> None:
         """Forget the disputes of all other studies."""
         for study_uid in self._disputes.copy().keys() - study_uids:
             self._disputes.pop(study_uid, None)
 
     async def check_again(self) -> None:
-        """Check the disputed studies if there are new notes: this clinic may have erased one."""
-        revision = self._store.table.revision
-        if revision != self._checked_revision:
-            for dispute in self._all():
-                await self._context.executor.read(self.check, dispute.study_uid)
-            self._checked_revision = revision
+        """Check the disputed studies, of which this clinic may have erased one."""
+        for dispute in self._all():
+            await self._context.executor.read(self.check, dispute.study_uid)
 
     def check(self, study_uid: str) -> None:
         """Compare this clinic's instances of a study with the notes. For worker threads."""
@@ -140,7 +131,8 @@ class DisputedStudies(Component):
             for erasure in self._store.table.notes.erasures(self._store.digest(study_uid)):
                 erased = Erasure(parts=frozenset(parts_of(erasure.note)))
                 has_ours = any(erased.covers(entry.sop_uid, entry.root) for entry in instances)
-                if self._says_misfiled(erasure) and (has_ours or not erased.parts):
+                is_others = not ownership.is_ours(origin_of(erasure.note))
+                if is_others and is_for_wrong_patient(erasure) and (has_ours or not erased.parts):
                     yield erasure, None
         for signed, rule in rules:
             if signed.by_founder or ownership.shares_patients(signed.note.by):

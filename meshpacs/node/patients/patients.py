@@ -557,9 +557,17 @@ class Patients(Component):
         else:
             one = await self.person_of(study_uid)
             other = await self.person_of(other_uid)
+            if are_identical(one.patient, other.patient):
+                other = await self._under_further_id(other)
         return MatchView(
             (one.patient, other.patient), one.relation(other.study), one.comparison(other.study)
         )
+
+    async def _under_further_id(self, person: Person) -> Person:
+        """A study's patient under its second ID, if it has one: another owner's part keeps that."""
+        people = await self.people_in(study_uid_of(person.study), everywhere=True)
+        further = [other for other in people if not are_identical(other.patient, person.patient)]
+        return further[0] if len(further) == 1 else person
 
     async def decide(
         self, study_uid: str, other_uid: str, by: str, *, same: bool | None
