@@ -13,7 +13,7 @@ from meshpacs_sim.cli import options
 from meshpacs_sim.cli.overrides import SEEDS, grid_with, scenario_with, set_option
 from meshpacs_sim.graphs.metrics import GraphMetrics, traits_of
 from meshpacs_sim.graphs.snap import write_snap
-from meshpacs_sim.lab.description import WIDTH, described, tables
+from meshpacs_sim.lab.description import UNSET, WIDTH, described, tables
 from meshpacs_sim.lab.grid import Overrides
 from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.scenario import Scenario, shipped_files
@@ -71,7 +71,7 @@ def keys(table: str) -> None:
         click.echo(f"[{section.table}]" if section.table else "Top of the file")
         click.echo(textwrap.fill(section.about, WIDTH))
         for key in section.keys:
-            default = f" = {key.default}" if key.default else ""
+            default = "" if key.default in ("", UNSET) else f" = {key.default}"
             click.echo(f"  {key.name}{default}    {key.kind.replace('`', '')}")
             if key.means:
                 click.echo(_indented(key.means.replace("`", ""), 6))

@@ -26,7 +26,6 @@ from meshpacs_sim.lab.grid import Grid, SweepTable, brief
 from meshpacs_sim.lab.scenario import Content, Scenario
 from meshpacs_sim.lab.topology import Snap
 from meshpacs_sim.simulation.adversaries import NoAdversaries
-from meshpacs_sim.simulation.conditions import Conditions
 from meshpacs_sim.strategies.catalogue import PLAIN
 from meshpacs_sim.strategies.placement import GivenCounts, NoReplication
 from meshpacs_sim.workload.models import Workload
@@ -80,7 +79,7 @@ def _paragraphs(scenario: Scenario) -> Iterator[str]:
         yield f"Lists: {_in_words(scenario.lists)}"
     yield f"Churn: {_in_words(scenario.churn)}"
     yield f"Latency: {_in_words(scenario.roads)}"
-    if scenario.links != Conditions():
+    if not scenario.links.is_ideal:
         yield f"Links: {_in_words(scenario.links)}"
     if scenario.adversaries != NoAdversaries():
         yield f"Adversaries: {_in_words(scenario.adversaries)}"
@@ -164,8 +163,9 @@ def _sweep(sweep: Grid) -> str:
 def _in_words(value: Any) -> str:
     """The description of a table's class, by its docstring, and its parameters."""
     text = _summary(type(value))
+    values = {field.name: getattr(value, field.name) for field in fields(value)}
     parameters = ", ".join(
-        f"{field.name} {_short(getattr(value, field.name))}" for field in fields(value)
+        f"{name} {_short(inner)}" for name, inner in values.items() if inner is not None
     )
     return f"{text.rstrip('.')} ({parameters})." if parameters else text
 
@@ -189,7 +189,7 @@ class Key:
     kind: str
     """Type and bounds of the value."""
     default: str
-    """The default in TOML; empty if the key is required."""
+    """The default in TOML; empty if the key is required, and `UNSET` if it has no value."""
     means: str
 
 
@@ -202,6 +202,9 @@ class TableReference:
     about: str
     keys: tuple[Key, ...]
 
+
+UNSET = "not set"
+"""The default of an optional key that has no value unless a file gives it one."""
 
 EACH = ", each"
 """Suffix of the name of a table that can occur several times, such as `[[links.lines]]`."""
@@ -263,6 +266,8 @@ def _default(field: "Field[Any]", hint: Any) -> str:
     choice = toml_tables.one_of(hint)
     if choice is not None and not choice.words:
         return f'{{ {choice.key} = "{PLAIN if value is None else choice.name_of(value)}" }}'
+    if value is None:
+        return UNSET
     return toml_tables.value_to_toml(msgspec.to_builtins(value))
 
 
@@ -407,6 +412,8 @@ def _entry(key: Key) -> str:
         return f"- `{key.name}` ({key.kind}; default below): {key.means}"
     if not key.default:
         return f"- `{key.name}` ({key.kind}; required): {key.means}"
+    if key.default == UNSET:
+        return f"- `{key.name}` ({key.kind}; optional): {key.means}"
     shown_by_default = key.kind in ("integer", "text", "true or false", "table")
     choices = re.fullmatch(r'(`"\w+"`(, |$))+', key.kind) and re.findall(r"\w+", key.kind)
     shown_by_meaning = choices and all(f"`{choice}`" in key.means for choice in choices)

@@ -20,7 +20,6 @@ from meshpacs_sim.lab.results import QueryRow, Recording, is_precise
 from meshpacs_sim.lab.run_inputs import PlannedQuery, RunInputs, to_micros
 from meshpacs_sim.lab.timed_faults import schedule_faults
 from meshpacs_sim.replication.clinic_mesh import ClinicMesh
-from meshpacs_sim.simulation.conditions import Conditions
 from meshpacs_sim.simulation.fake_archive import (
     FAMILIES,
     GIVEN,
@@ -106,7 +105,7 @@ class EngineRun(Observer):
             inputs.seed("world"),
             graph,
             latency=scenario.roads,
-            conditions=inputs.links if scenario.links != Conditions() else None,
+            conditions=None if scenario.links.is_ideal else inputs.links,
             settings=Settings(
                 frozen_overlay=frozen,
                 neighbours=overlay.neighbours,
@@ -118,6 +117,7 @@ class EngineRun(Observer):
             observers=[self._metrics, self],
             relink_us=RELINK_US if frozen else None,
             dial_only=scenario.links.dial_only(inputs.seed("world"), graph.size),
+            punching=scenario.links.punching(inputs.seed("world"), graph.size),
         )
         self._honest = np.ones(graph.size, np.bool_)
         """The honest nodes. Only they send queries, as the results show what honest members get."""

@@ -276,7 +276,7 @@ class Scenario:
             "a custom protocol as search.strategy": isinstance(self.search, SearchProtocol),
             "lists.clinics": self.lists.clinics > 0,
             "measure.trace": self.measure.trace,
-            "the table links": self.links != Conditions(),
+            "the table links": not self.links.is_ideal,
             "the table adversaries": self.adversaries != NoAdversaries(),
             "a faults.kind other than crash": any(fault.kind != "crash" for fault in self.faults),
             "a roads.model that is neither uniform nor constant": not isinstance(

@@ -114,8 +114,7 @@ def _parse_value(hint: Any, value: object, path: str, top: Mapping[str, Any]) ->
         return tuple(parse(inner, item, f"{path}[{n}]", top) for n, item in enumerate(value))
     if isinstance(value, float) and not math.isfinite(value):
         raise InvalidValue(path, f"is {value}", "Write a finite number.")
-    kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
-    if kind is int and isinstance(value, float) and value.is_integer():
+    if _is_integer(hint) and isinstance(value, float) and value.is_integer():
         value = int(value)  # as from numpy's linspace, or 1e3
     try:
         return msgspec.convert(value, hint)
@@ -126,6 +125,13 @@ def _parse_value(hint: Any, value: object, path: str, top: Mapping[str, Any]) ->
             remedy = f"{_suggestion(value, choices)} It is one of {', '.join(choices)}.".lstrip()
         what = in_toml_terms(str(error)).removeprefix("Invalid enum value ")
         raise InvalidValue(path, f"is wrong: {what}", remedy) from error
+
+
+def _is_integer(hint: Any) -> bool:
+    """Whether a field is an integer, which may have bounds or be optional."""
+    if get_origin(hint) is Annotated or get_args(hint)[1:] == (type(None),):
+        return _is_integer(get_args(hint)[0])
+    return hint is int
 
 
 def _parse_choice(choice: OneOf, value: object, path: str, top: Mapping[str, Any]) -> Any:
@@ -218,6 +224,8 @@ def dump(value: Any, hint: Any = None) -> dict[str, Any]:
         inner = getattr(value, field.name)
         if is_dataclass(inner):
             table[field.name] = dump(inner, hints[field.name])
+        elif isinstance(inner, tuple) and all(map(is_dataclass, inner)):
+            table[field.name] = tuple(map(dump, inner))
         elif inner is not None:
             table[field.name] = msgspec.to_builtins(inner)
     return table

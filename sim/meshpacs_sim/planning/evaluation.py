@@ -193,7 +193,7 @@ def _variants(plan: Plan, works: list[PlanWorkload]) -> list[Variant]:
     week = plan.week
     variants = [Variant("as planned", plan.holders, week)]
     more_copies = plan.holders + 1
-    if more_copies <= len(plan.site):
+    if more_copies <= plan.max_holders:
         variants.append(Variant(f"{more_copies} copies", more_copies, week))
     closing = [site for site, spans in enumerate(week.sites) if spans != ALL_WEEK]
     if closing:
@@ -201,7 +201,7 @@ def _variants(plan: Plan, works: list[PlanWorkload]) -> list[Variant]:
         best = max(closing, key=lambda site: (_answerable(plan, works, weeks[site]), -site))
         name = f"{plan.site[best].name} always on"
         variants.append(Variant(name, plan.holders, weeks[best]))
-        if more_copies <= len(plan.site):
+        if more_copies <= plan.max_holders:
             variants.append(Variant(f"{more_copies} copies and {name}", more_copies, weeks[best]))
     return variants
 

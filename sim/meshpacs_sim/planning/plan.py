@@ -72,9 +72,15 @@ class Site:
     reachable: bool = True
     """Whether others can dial this node.
 
-    `false`: its router blocks incoming connections, so it only dials out, and reaches other such
-    sites through a reachable one.
+    `false`: its router blocks incoming connections, so it only dials out, and needs a reachable
+    site to connect to other such sites.
     """
+    punching: bool | None = None
+    """Whether hole punching works at this site, if that differs from the plan's `punching`. It
+    fails if a router chooses random ports, as on many mobile connections."""
+    rented_relay: bool = False
+    """Whether this is a server of the role `relay`: it stores no studies, and relays at the full
+    speed of its connection. Clinics relay only while no such server is online."""
     limits: tuple[str, ...] = ()
     """Speed limits of copies, as `copies.limits` in the node's `config.toml`:
     `["mon-fri 08:00-18:00 2 Mbit/s"]`."""
@@ -145,6 +151,10 @@ class Plan:
     prefetch: Prefetch | None = None
     moves: bool = True
     """As `copies.moves` in the nodes' `config.toml`. Without effect unless `least` is set."""
+    punching: bool | None = None
+    """Whether two sites that others cannot dial connect through both routers (hole punching), as
+    real nodes usually do. Otherwise a relay carries their images. Without this key it is `false`,
+    and a plan with such sites says so."""
 
     def __post_init__(self) -> None:
         """Check values that depend on each other.
@@ -159,6 +169,8 @@ class Plan:
         names = [site.name for site in self.site]
         for number, site in enumerate(self.site):
             _check(number, site, names)
+            if site.rented_relay:
+                _check_rented_relay(number, site, self.site)
             if site.space_gb < ANY_SPACE_GB and not self.least:
                 raise InvalidValue(
                     f"site[{number}].space_gb",
@@ -166,9 +178,9 @@ class Plan:
                     "Write least = 2 at the top of the file.",
                 )
         for key, copies in (("copies", self.copies), ("least", self.least)):
-            if copies > len(self.site):
+            if copies > self.max_holders:
                 raise InvalidValue(
-                    key, f"is {copies} for {len(self.site)} sites", "Use at most one for each."
+                    key, f"is {copies} for {self.max_holders} sites", "Use at most one for each."
                 )
         if not any(site.studies_per_day for site in self.site):
             raise InvalidValue("site", "has no studies at any site", "Set studies_a_day for one.")
@@ -199,6 +211,11 @@ class Plan:
         """Number of sites that keep each study."""
         return self.least or self.copies
 
+    @property
+    def max_holders(self) -> int:
+        """Number of sites that can keep a study: all but the rented relays."""
+        return sum(not site.rented_relay for site in self.site)
+
     def copy_bytes(self, site: int, minute: int) -> float:
         """Bytes of copies that a site's limits allow in this minute, by the first site's clock."""
         limits = read_limits(self.site[site].limits)
@@ -224,6 +241,17 @@ class Plan:
         return sum(site.reachable << number for number, site in enumerate(self.site))
 
     @property
+    def punching_sites(self) -> int:
+        """The sites at which hole punching works; bit i is site i."""
+        works = (self.punching if site.punching is None else site.punching for site in self.site)
+        return sum(1 << number for number, punches in enumerate(works) if punches)
+
+    @property
+    def rented_relays(self) -> int:
+        """The sites that are rented relays; bit i is site i."""
+        return sum(site.rented_relay << number for number, site in enumerate(self.site))
+
+    @property
     def speeds_mbit(self) -> list[tuple[float, float]]:
         """Upload and download speed of each site."""
         return [(site.up_mbit, site.down_mbit) for site in self.site]
@@ -232,6 +260,19 @@ class Plan:
         """Minutes by which a site's clock is ahead of the first site's."""
         first = utc_offset_minutes(self.site[0].time_zone)
         return utc_offset_minutes(self.site[site].time_zone) - first
+
+
+def _check_rented_relay(number: int, relay: Site, sites: tuple[Site, ...]) -> None:
+    path = f"site[{number}].rented_relay"
+    if not relay.reachable:
+        raise InvalidValue(path, "needs a site that others can dial", "Remove reachable = false.")
+    is_partner = any(site.partner == relay.name for site in sites)
+    if relay.studies_per_day or relay.questions_a_day or is_partner:
+        raise InvalidValue(
+            path,
+            "is for a site that has no studies or queries, and is nobody's partner",
+            "Remove this key. A clinic or hub that others can dial relays without it.",
+        )
 
 
 def _check(number: int, site: Site, names: list[str]) -> None:

@@ -199,7 +199,7 @@ class PrefetchModel:
         self._running[site] = chosen
 
     def _begin(self, rank: float, prior: _Prior) -> Transfer:
-        source = max(self._sources(prior), key=lambda site: self._work.plan.site[site].up_mbit)
+        source = self._network.fastest_holder(self._sources(prior), rank, prior.site, prior.left)
         return self._network.begin(rank, prior.study.number, source, prior.site, prior.left)
 
     def _stop(self, prior: _Prior) -> None:

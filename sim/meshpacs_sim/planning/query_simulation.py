@@ -84,6 +84,8 @@ def simulate_lookups(work: PlanWorkload, week: SharedWeek, progress: Progress) -
     bandwidths = tuple(
         Bandwidth(to_bps(site.down_mbit), to_bps(site.up_mbit)) for site in plan.site
     )
+    # No host punches here. A punched link would answer queries while no relay is open, but no fetch
+    # can begin then, so the prior must not count as available.
     world = World(
         work.seed,
         Graph(plan.name, size, ()),

@@ -69,6 +69,8 @@ class Repetition:
             message_bytes,
             plan.copy_bytes,
             reachable=plan.reachable,
+            punching=plan.punching_sites,
+            rented_relays=plan.rented_relays,
         )
         self.results: list[LookupResult] = []
         self.prefetched: list[PrefetchResult] = []
@@ -172,9 +174,9 @@ class Repetition:
         return self._holders[study.number] if study.when >= 0 else self._copies.holders(study)
 
     def _fetch(self, study: Study, site: int, candidates: int) -> None:
-        """Fetch images from the candidate with the shortest queue that has the study."""
+        """Fetch images from the candidate that has the study and would end first."""
         holders = self._holders_of(study) & candidates & ~(1 << site)
         if holders:
             sites = (other for other in range(holders.bit_length()) if holders >> other & 1)
-            source = min(sites, key=lambda other: (self.network.minutes_to_send(other), other))
+            source = self.network.fastest_holder(sites, FETCH, site, study.size_bytes)
             self.network.begin(FETCH, study.number, source, site, study.size_bytes)

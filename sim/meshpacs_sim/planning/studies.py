@@ -45,7 +45,7 @@ class Study(NamedTuple):
     instances: int
     size_bytes: int
     order: tuple[int, ...]
-    """All other sites, in the order in which they would receive copies."""
+    """The other sites, in the order in which they would receive copies."""
 
     @property
     def turn(self) -> int:
@@ -142,9 +142,10 @@ class PlanWorkload:
         return Study(number, when, site, kind, instances, size_bytes, self._order(number, site))
 
     def _order(self, number: int, site: int) -> tuple[int, ...]:
-        """The other sites in random order, but the site's partner first."""
+        """The other sites that store studies, in random order, but the site's partner first."""
         sites = self.plan.site
-        others = [other for other in range(len(sites)) if other != site]
+        storing = (other for other in range(len(sites)) if not sites[other].rented_relay)
+        others = [other for other in storing if other != site]
         for at in range(len(others) - 1):
             other = at + self._below(number, _ORDER, at, len(others) - at)
             others[at], others[other] = others[other], others[at]

@@ -26,6 +26,15 @@ NIGHT_HOURS = (*range(6), 22, 23)
 NOTABLE_MBIT = 0.05
 """The summary mentions a variant's additional bandwidth only above this many Mbit/s."""
 
+ROUTERS = (
+    "Routers: two sites that others cannot dial exchange images directly if both have `punching`."
+    " Otherwise a rented relay carries them at the speed of its connection or, without one, the"
+    f" reachable site that can relay most, at up to {RELAY_MBIT} Mbit/s in all. The model does not"
+    " stop a relay at its limits of connections and daily volume. Queries between such sites always"
+    " take the relay's detour, and nothing passes between them while no reachable site is open;"
+    " after hole punching, real nodes go on with searches and running fetches."
+)
+
 RANDOM_COPIES = (
     "This plan puts copies at random sites or the partner. Real nodes choose sites by their opening"
     " hours, which usually makes more priors available: write least = {least} at the top of the"
@@ -344,14 +353,9 @@ def method(evaluation: Evaluation) -> list[str]:
     images = (
         "Images: a model sends them minute by minute while both sites are open, limited by the"
         " sender's upload and the receiver's download, fetches before copies, the oldest first."
-        " Real nodes fetch a study from several holders at once and are often faster. A fetched"
-        " study does not count as a copy."
+        " A fetch uses the one holder that would end first; real nodes use several at once and are"
+        " often faster. A fetched study does not count as a copy."
     )
-    if not all(site.reachable for site in plan.site):
-        images += (
-            " Images between two sites that others cannot dial pass through the reachable site that"
-            f" can relay most, up to {RELAY_MBIT} Mbit/s in all: the default of `relay.limits`."
-        )
     studies = (
         "Studies and queries: random, at rates that follow the hour and the weekday, with sizes by"
         " modality without compression (`meshpacs help simulator`, Content and workloads). All"
@@ -361,7 +365,12 @@ def method(evaluation: Evaluation) -> list[str]:
         f"Intervals: 95 %, from {plan.repeats} repetitions of {plan.days} days. Hours of the week"
         f" are by {plan.site[0].name}'s clock, but those of “worst while open” by the site's own."
     )
-    return [queries, images, studies, intervals]
+    omitted = (
+        "Not simulated: holidays and outages, open study lists, compression on the way, and that"
+        " copies slow down for other traffic, such as the telephone."
+    )
+    routers = [] if all(site.reachable for site in plan.site) else [ROUTERS]
+    return [queries, images, *routers, studies, intervals, omitted]
 
 
 def _direction_name(evaluation: Evaluation, use: BandwidthUse) -> str:

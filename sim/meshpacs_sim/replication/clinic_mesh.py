@@ -294,9 +294,9 @@ class ClinicMesh(CopyMesh):
         ]
         if not sources:
             return False
-        source = min(sources, key=self._transfers.minutes_to_send)
         size = INSTANCE_BYTES * self._instances(study)
         rank = COPY if accepted else FETCH
+        source = self._transfers.fastest_holder(sources, rank, clinic.index, size)
         transfer = self._transfers.begin(rank, study, source, clinic.index, size)
         self._running[transfer.number] = _Running(transfer, accepted)
         (clinic.copying if accepted else clinic.fetching).add(str(study))

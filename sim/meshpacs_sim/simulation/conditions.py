@@ -1,6 +1,6 @@
 """Network conditions of a simulation: bandwidth of each node, packet loss and reachability."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import Annotated
 
@@ -16,6 +16,7 @@ LossPpm = Annotated[int, Meta(ge=0, le=500_000)]
 
 _BANDWIDTH = word(b"line")
 _DIAL_ONLY = word(b"dial only")
+_PUNCHING = word(b"punching")
 
 
 @dataclass(frozen=True)
@@ -78,6 +79,12 @@ class Conditions(Bounded):
     """
     rto_us: Positive = 200 * MILLISECOND
     """Shortest TCP retransmission timeout: that of Linux (RFC 6298 has 1 s)."""
+    punching_percent: Annotated[int, Meta(ge=0, le=100)] | None = None
+    """Percentage of the nodes behind routers at which hole punching works (PROTOCOL 14.8).
+
+    Two of these connect directly, once a relay has passed on the call. Without this key it is 0,
+    and a scenario with such nodes says so.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -86,10 +93,20 @@ class Conditions(Bounded):
         if self.lines and not any(line.share for line in self.lines):
             raise ValueError("lines: no entry has a share")
 
+    @property
+    def is_ideal(self) -> bool:
+        """Whether there are no limits, losses or routers, so that hole punching has no effect."""
+        return replace(self, punching_percent=None) == Conditions()
+
     def dial_only(self, seed: int, size: int) -> frozenset[int]:
         """The hosts that others cannot dial."""
         hosts = sorted(range(size), key=lambda host: draw(seed, host, _DIAL_ONLY, 0))
         return frozenset(hosts[-(-size * self.reachable_percent // 100) :])
+
+    def punching(self, seed: int, size: int) -> frozenset[int]:
+        """The hosts behind routers at which hole punching works."""
+        hosts = sorted(self.dial_only(seed, size), key=lambda host: draw(seed, host, _PUNCHING, 0))
+        return frozenset(hosts[: round(len(hosts) * (self.punching_percent or 0) / 100)])
 
     def host_bandwidths(self, seed: int, size: int) -> list[Bandwidth]:
         """The bandwidth of each host.

@@ -45,6 +45,7 @@ class Simulation(Protocol):
     hosts: list[Host]
     network: Network
     dial_only: Collection[int]
+    punching: Collection[int]
     on_sent: list[Callable[..., None]]
 
     def relays_of(self, host: int) -> Iterator[int]: ...
@@ -310,7 +311,12 @@ class Connections:
         # caller or, if others cannot dial that either, the relay (PROTOCOL 14.2).
         call_us = 4 * world.network.direct(src, relay).latency_us
         call_us += world.network.direct(relay, dst).latency_us
-        if src in world.dial_only:
+        if src in world.punching and dst in world.punching:
+            # It accepts the call at the relay, which names its address to the caller. Then both
+            # dial each other (PROTOCOL 14.8).
+            call_us += 4 * world.network.direct(dst, relay).latency_us
+            call_us += world.network.direct(relay, src).latency_us
+        elif src in world.dial_only:
             self._relayed_calls[attempt] = relay
             call_us += 5 * self._detour_us(src, relay, dst)
         return call_us

@@ -5,15 +5,15 @@ engine's own messages. A transfer runs while both of its sites are open. Fetches
 for, go first, then prefetches, first copies, second copies and so on; among equals the oldest goes
 first. The rest of a transfer continues in the next minute, so each takes at least one minute.
 
-If others can dial neither of two sites, a third one relays their transfers and needs as much of its
-own internet connection, in both directions.
+If others can dial neither of two sites, and hole punching fails at one of them, a third site relays
+their transfers and needs as much of its own internet connection, in both directions.
 
 This is a model; real nodes do not schedule transfers in this way.
 """
 
 import heapq
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
 
@@ -24,7 +24,10 @@ COPY = 1
 MOVE = 100
 
 RELAY_MBIT = 20
-"""Speed of all transfers together that one site relays: the default of `relay.limits`."""
+"""Speed of all transfers together that one clinic relays: the default of `relay.limits`.
+
+A rented relay has no such limit.
+"""
 
 
 @dataclass(slots=True)
@@ -72,6 +75,8 @@ class TransferModel:
         copy_bytes: Callable[[int, int], float] = lambda *_: inf,
         *,
         reachable: int = -1,
+        punching: int = 0,
+        rented_relays: int = 0,
     ) -> None:
         """Begin without transfers.
 
@@ -83,8 +88,12 @@ class TransferModel:
             copy_bytes: for a site and a minute, the bytes of copies that it may send, and receive,
                 also as a relay.
             reachable: a bit mask of the sites that others can dial.
+            punching: a bit mask of the sites at which hole punching works.
+            rented_relays: a bit mask of the sites that are rented relays.
         """
         self._reachable = reachable
+        self._punching = punching
+        self._rented_relays = rented_relays
         self._relays: dict[int, int] = {}
         """The sites that can relay in this minute, and the bytes that each may still relay."""
         self._online = online
@@ -102,8 +111,8 @@ class TransferModel:
         self._queues: dict[float, dict[tuple[int, int], deque[Transfer]]] = {}
         """The open transfers, by rank, then by (src, dst)."""
         self._unfinished = 0
-        self._unsent = [0] * len(speeds_mbit)
-        """Bytes that each site has still to send."""
+        self._unsent = [Counter[float]() for _ in speeds_mbit]
+        """Bytes that each site has still to send, by rank."""
         self.minute = 0
 
     def begin(self, rank: float, study: int, src: int, dst: int, size_bytes: int) -> Transfer:
@@ -114,19 +123,51 @@ class TransferModel:
         queues = self._queues.setdefault(rank, {})
         queues.setdefault((src, dst), deque()).append(transfer)
         self._unfinished += 1
-        self._unsent[src] += size_bytes
+        self._unsent[src][rank] += size_bytes
         return transfer
 
     def cancel(self, transfer: Transfer) -> None:
         """End a transfer without sending the rest."""
         self._queues[transfer.rank][transfer.src, transfer.dst].remove(transfer)
         self._unfinished -= 1
-        self._unsent[transfer.src] -= transfer.left
+        self._unsent[transfer.src][transfer.rank] -= transfer.left
         transfer.left = 0
 
-    def minutes_to_send(self, site: int) -> int:
-        """Minutes that a site needs to send its whole backlog, if nothing else slows it down."""
-        return self._unsent[site] // self._speeds[site][0]
+    def fastest_holder(self, holders: Iterable[int], rank: float, dst: int, size_bytes: int) -> int:
+        """The holder from which a new transfer would end first; among equals the first one.
+
+        A holder first sends its backlog of this rank and of more urgent ones, at the speed of its
+        upload. The new transfer may then be slowed down by a relay.
+        """
+
+        def minutes(src: int) -> float:
+            upload = self._speeds[src][0]
+            backlog = sum(size for other, size in self._unsent[src].items() if other <= rank)
+            speed = upload
+            if self._is_relayed(src, dst):
+                relayed = max(self._relay_speeds(self.minute).values(), default=upload)
+                speed = min(upload, relayed)
+            return backlog / upload + size_bytes / speed
+
+        return min(holders, key=minutes)
+
+    def _is_relayed(self, src: int, dst: int) -> bool:
+        both = 1 << src | 1 << dst
+        return not self._reachable & both and self._punching & both != both
+
+    def _relay_speeds(self, minute: int) -> dict[int, int]:
+        """The sites that relay in this minute, and the bytes that each can relay in it.
+
+        Clinics relay only while no rented relay is online.
+        """
+        reachable = self._reachable & self._online(minute)
+        rented = reachable & self._rented_relays
+        limit = inf if rented else _bytes_per_minute(RELAY_MBIT)
+        return {
+            site: int(min(limit, *speeds))
+            for site, speeds in enumerate(self._speeds)
+            if (rented or reachable) >> site & 1
+        }
 
     def advance(self, minute: int) -> None:
         """Simulate until the beginning of this minute."""
@@ -144,11 +185,7 @@ class TransferModel:
             sent, received = self._standing(site, hour)
             up.append(max(0, upload - sent // 60))
             down.append(max(0, download - received // 60))
-        self._relays = {
-            site: _bytes_per_minute(RELAY_MBIT)
-            for site in range(len(self._speeds))
-            if (self._reachable & online) >> site & 1
-        }
+        self._relays = self._relay_speeds(minute)
         limited = False
         for rank in sorted(self._queues):
             if rank >= COPY and not limited:
@@ -177,12 +214,12 @@ class TransferModel:
         src = transfer.src
         dst = transfer.dst
         size = min(transfer.left, up[src], down[dst])
-        if not self._reachable & (1 << src | 1 << dst):
+        if self._is_relayed(src, dst):
             size = self._relay(size, minute, up, down)
         transfer.left -= size
         up[src] -= size
         down[dst] -= size
-        self._unsent[src] -= size
+        self._unsent[src][transfer.rank] -= size
         for load in (self.up[src][minute // 60], self.down[dst][minute // 60]):
             if transfer.rank < COPY:
                 load.fetched += size

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import main
 from meshpacs_sim.figures import table_plots
 from meshpacs_sim.planning import report, tables
@@ -13,6 +14,7 @@ from meshpacs_sim.planning.bandwidth_use import bandwidth_uses, copies_from, war
 from meshpacs_sim.planning.evaluation import Evaluation, evaluate
 from meshpacs_sim.planning.plan import Plan
 from meshpacs_sim.planning.repetition import PriorAvailability
+from meshpacs_sim.simulation.transfers import FETCH
 from meshpacs_sim.statistics.intervals import proportion_of
 from tests.sim.planning.sample_plans import plan, plan_with_different_hours, site
 
@@ -169,6 +171,82 @@ def test_sites_that_others_cannot_dial_meet_through_a_relay_and_only_then() -> N
     )
     assert [row[0] for row in table.rows] == ["West"]
     assert float(table.rows[0][1]) > 0
+
+
+def behind_routers(south: dict[str, bool], **more: object) -> Evaluation:
+    """Two clinics that are open for an hour, and a rented relay."""
+    hours = "Mon 08:00-09:00"
+    return evaluate(
+        plan(
+            site("Nord", hours, studies_a_day=10, questions_a_day=5, reachable=False),
+            site("Süd", hours, reachable=False, **south),
+            site("Relay", hours, rented_relay=True),
+            **more,
+        ),
+        check_progress,
+    )
+
+
+@pytest.mark.parametrize(
+    ("more", "south", "is_relayed", "lines"),
+    [
+        ({}, {}, True, 1),
+        ({"punching": False}, {}, True, 0),
+        ({"punching": True}, {}, False, 0),
+        ({"punching": True}, {"punching": False}, True, 0),
+    ],
+)
+def test_a_plan_punches_only_if_it_says_so_and_else_names_the_key(
+    more: dict[str, bool], south: dict[str, bool], is_relayed: bool, lines: int
+) -> None:
+    result = behind_routers(south, least=2, **more)
+    network = result.planned.repetitions[0].network
+    assert network.arrived
+    assert any(hour.relayed for hour in network.up[2]) == is_relayed
+    assert sum("`punching = true`" in warning for warning in warnings_of(result)) == lines
+
+
+@pytest.mark.parametrize("key", ["least", "copies"])
+def test_a_rented_relay_gets_no_copies(key: str) -> None:
+    result = behind_routers({}, **{key: 2})
+    transfers = result.planned.repetitions[0].network.transfers
+    assert [transfer.dst for transfer in transfers] == [1] * len(result.works[0].studies)
+    assert {variant.copies for variant in result.variants} == {2}
+
+
+@pytest.mark.parametrize(
+    ("clinic", "relay"),
+    [
+        ({}, {"reachable": False}),
+        ({}, {"studies_a_day": 1}),
+        ({}, {"questions_a_day": 1}),
+        ({"partner": "B"}, {}),
+    ],
+)
+def test_a_rented_relay_is_reachable_and_no_clinic(
+    clinic: dict[str, object], relay: dict[str, object]
+) -> None:
+    with pytest.raises(LocalFault, match=r"site\[1\].rented_relay"):
+        plan(
+            site("A", studies_a_day=1, questions_a_day=1) | clinic,
+            site("B", rented_relay=True) | relay,
+        )
+
+
+@pytest.mark.parametrize("step", [1, -1], ids=["thin first", "thin last"])
+def test_the_order_of_the_sites_does_not_choose_the_holder(step: int) -> None:
+    hours = "Mon 08:00-12:00"
+    sites = [
+        site("Thin", hours, studies_a_day=1) | {"up_mbit": 2},
+        site("Fast", hours, studies_a_day=20) | {"up_mbit": 50},
+        site("Asking", hours, questions_a_day=30),
+    ]
+    sites[1]["partner"] = "Thin"
+    sites[0]["partner"] = "Fast"
+    planned = plan(*sites[::step], copies=2, elsewhere_percent=100, recent_percent=0)
+    network = evaluate(planned, check_progress).planned.repetitions[0].network
+    sources = {transfer.src for transfer in network.transfers if transfer.rank == FETCH}
+    assert [planned.site[source].name for source in sources] == ["Fast"]
 
 
 def test_without_a_site_that_others_can_dial_nothing_is_available() -> None:

@@ -95,3 +95,10 @@ def test_the_share_of_members_that_can_be_dialled_is_exact():
     assert Conditions().dial_only(1, 500) == frozenset()
     with pytest.raises(ValueError, match="reachable_percent"):
         Conditions(reachable_percent=0)
+
+
+def test_the_share_of_members_behind_routers_that_punch_is_exact():
+    conditions = Conditions(reachable_percent=40, punching_percent=80)
+    assert len(conditions.punching(1, 500)) == 240
+    assert conditions.punching(1, 500) < conditions.dial_only(1, 500)
+    assert Conditions(reachable_percent=40).punching(1, 500) == frozenset()

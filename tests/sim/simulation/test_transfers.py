@@ -3,6 +3,7 @@
 import pytest
 
 from meshpacs.node.core.config import Config
+from meshpacs.node.core.init_join import RELAY_SETTINGS
 from meshpacs_sim.planning.bandwidth_use import RELAY_DAY_GIB
 from meshpacs_sim.planning.repetition import Repetition
 from meshpacs_sim.planning.studies import PlanWorkload
@@ -41,7 +42,6 @@ def test_a_transfer_is_as_fast_as_the_slower_of_its_two_lines() -> None:
     # B can receive twice what A sends. C sends nothing before it opens.
     assert mine.done == 1
     assert other.done == 11
-    assert lines.minutes_to_send(0) == 0
 
 
 def test_two_senders_share_the_download_of_their_receiver() -> None:
@@ -89,6 +89,64 @@ def test_messages_of_the_engine_go_before_transfers() -> None:
     sent = lines.begin(COPY, 1, 0, 1, MINUTE)
     lines.advance(10)
     assert sent.done == 1
+
+
+def holders_with_uploads(*uploads_mbit: float, **routers: int) -> TransferModel:
+    """Sites that are always on and have fast downloads."""
+    speeds = [(upload, 1000) for upload in uploads_mbit]
+    return TransferModel(speeds, 1, lambda _: -1, no_messages, **routers)
+
+
+@pytest.mark.parametrize("holders", [(0, 1), (1, 0)])
+def test_a_transfer_takes_the_holder_that_would_end_first(holders: tuple[int, int]) -> None:
+    lines = holders_with_uploads(2, 50, 50)
+
+    def fastest() -> int:
+        return lines.fastest_holder(holders, FETCH, 2, 10 * MINUTE)
+
+    assert fastest() == 1
+    lines.begin(FETCH, 1, 1, 2, 200 * MINUTE)
+    assert fastest() == 1, "4.2 minutes instead of 5"
+    further = lines.begin(FETCH, 2, 1, 2, 50 * MINUTE)
+    assert fastest() == 0
+    lines.cancel(further)
+    assert fastest() == 1
+    lines.begin(FETCH, 3, 1, 2, 50 * MINUTE)
+    lines.advance(1)
+    assert fastest() == 1
+
+
+def test_a_backlog_of_copies_turns_away_copies_but_not_fetches() -> None:
+    lines = holders_with_uploads(2, 50, 50)
+    lines.begin(COPY, 1, 1, 2, 1000 * MINUTE)
+    assert lines.fastest_holder((0, 1), FETCH, 2, MINUTE) == 1
+    assert lines.fastest_holder((0, 1), COPY, 2, MINUTE) == 0
+
+
+@pytest.mark.parametrize(("punching", "fastest"), [(0b000, 0), (0b110, 1)])
+def test_a_relay_counts_in_the_choice_of_a_holder(punching: int, fastest: int) -> None:
+    lines = holders_with_uploads(30, 100, 50, reachable=0b001, punching=punching)
+    assert lines.fastest_holder((0, 1), FETCH, 2, MINUTE) == fastest
+
+
+def test_only_two_sites_that_both_punch_need_no_relay() -> None:
+    lines = holders_with_uploads(50, 50, 50, 50, reachable=0b1000, punching=0b0011)
+    lines.begin(FETCH, 1, 0, 1, 4 * MINUTE)
+    lines.begin(FETCH, 2, 0, 2, 2 * MINUTE)
+    lines.begin(FETCH, 3, 2, 1, MINUTE)
+    lines.advance(1)
+    assert len(lines.arrived) == 3
+    assert lines.up[3][0].relayed == 3 * MINUTE
+
+
+def test_a_rented_relay_has_no_speed_limit_and_spares_the_clinics() -> None:
+    lines = holders_with_uploads(200, 200, 200, 50, reachable=0b1100, rented_relays=0b1000)
+    relayed = lines.begin(FETCH, 1, 0, 1, 100 * MINUTE)
+    lines.advance(60)
+    assert relayed.done == 1
+    assert [site[0].relayed for site in lines.up] == [0, 0, 0, 100 * MINUTE]
+    assert RELAY_SETTINGS["relay_limits"] == ("unlimited",)
+    assert "relay_day_gib" not in RELAY_SETTINGS
 
 
 def relayed_lines(hours: str) -> TransferModel:
