@@ -28,6 +28,7 @@ from meshpacs_sim.lab import results
 from meshpacs_sim.lab.copy_history import CopyHistory
 from meshpacs_sim.lab.engine_run import EngineRun, ProtocolRun
 from meshpacs_sim.lab.kernel_run import KernelRun
+from meshpacs_sim.lab.observations import Observations
 from meshpacs_sim.lab.own_code import misspelt_methods, naming_own_lines
 from meshpacs_sim.lab.own_measures import PREFIX, label_of
 from meshpacs_sim.lab.results import Format, Recording, Results
@@ -44,6 +45,7 @@ from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.scenario import Scenario, differences, read_toml
 from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.lab.viewers_run import ViewersRun, viewers_summary
+from meshpacs_sim.statistics.replications import quantile_over
 from meshpacs_sim.strategies.protocol import SearchProtocol
 from meshpacs_sim.units import Progress
 
@@ -216,8 +218,7 @@ def _package_version(package: str) -> str:
 
 def summary(finished: Run) -> list[str]:
     """The main results in a few lines; `meshpacs-sim report` gives them with intervals."""
-    table = finished.results.queries
-    count = len(table)
+    count = len(finished.results.queries)
     warnings = *unused_keys([finished.scenario]), *finished.manifest.get("warnings", ())
     limits = [f"warning: {warning}" for warning in warnings]
     if finished.scenario.viewers.count:
@@ -227,29 +228,50 @@ def summary(finished: Run) -> list[str]:
         limits.insert(0, f"interrupted: {count:,} of {wanted:,} queries were sent")
     if not count:
         return [*limits, *_lists_summary(finished), "no query was sent"]
-    copies = _copies_summary(finished)
-    found = sum(table["discovered"].to_pylist())
-    latencies = sorted(latency for latency in table["latency_us"].to_pylist() if latency >= 0)
-    messages, size, reached = (
-        sum(table[name].to_pylist()) / count for name in ("messages", "bytes", "reached")
-    )
-    lines = [
-        f"{found} of {count} queries found a copy ({found / count:.1%})",
-        f"on average {messages:,.0f} messages, {size / 1000:,.0f} kB, {reached:,.0f} nodes reached",
+    observed = Observations(finished.scenario, finished.results)
+    return [
+        *limits,
+        *_copies_summary(finished),
+        *_queries_summary(observed),
+        *_lists_summary(finished),
+        *_own_summary(observed),
     ]
+
+
+def _queries_summary(observed: Observations) -> list[str]:
+    """The success and the cost of the queries after the warm-up, as the reports count them."""
+    table = observed.results.queries
+    counted = table.filter(observed.counted)
+    count = len(counted)
+    if not count:
+        return ["all queries were part of the warm-up: lower measure.warm_up_queries"]
+    found = int(observed.share("retrievable").sum())
+    lines = [f"{found} of {count} queries found a copy ({found / count:.1%})"]
+    if warm_up := len(table) - count:
+        lines[0] += f", after a warm-up of {warm_up}"
+    if only_offline := int(observed.share("discovered").sum()) - found:
+        lines.append(f"{only_offline} of the others discovered only holders that were offline")
     if "local" in table.column_names:  # since release 0.6.0
-        discovered = table.filter(table["local"])["discovered"].to_pylist()
-        if only_local := discovered.count(False):
-            lines.insert(1, f"for {only_local} of the others, the asking node had a copy itself")
-    if latencies:
-        median = latencies[len(latencies) // 2]
-        lines.append(f"median time until a copy was found: {median / 1e6:.3f} s")
-    failed = Counter(table["ended"].to_pylist())
+        retrievable = counted.filter(counted["local"])["retrievable"].to_pylist()
+        if only_local := retrievable.count(False):
+            lines.append(f"for {only_local} of the others, the asking node had a copy itself")
+    if observed.asked.any():
+        messages, size, reached = (
+            observed.cost(name).mean() for name in ("messages", "bytes", "reached")
+        )
+        digits = 0 if messages >= 100 else 1
+        lines.append(
+            f"on average {messages:,.{digits}f} messages, {size / 1000:,.0f} kB, "
+            f"{reached:,.0f} nodes reached"
+        )
+    if median := quantile_over([observed.found("latency_us")], 0.5):
+        lines.append(f"median time until a copy was found: {median.value / 1e6:.3f} s")
+    failed = Counter(counted["ended"].to_pylist())
     del failed["answered"]
     if failed:
         numbers = ", ".join(f"{number} {reason}" for reason, number in sorted(failed.items()))
         lines.append(f"queries without an answer: {numbers}")
-    return [*limits, *copies, *lines, *_lists_summary(finished), *_own_summary(finished.results)]
+    return lines
 
 
 def _lists_summary(finished: Run) -> list[str]:
@@ -263,11 +285,11 @@ def _lists_summary(finished: Run) -> list[str]:
     return [f"open lists: {refreshes:,.0f} refreshes, on average {size / refreshes / 1000:,.1f} kB"]
 
 
-def _own_summary(tables: Results) -> list[str]:
+def _own_summary(observed: Observations) -> list[str]:
     """The measures that a user-defined protocol has recorded."""
-    own = [name for name in tables.queries.column_names if name.startswith(PREFIX)]
-    values = {name: fmean(tables.queries[name].to_pylist()) for name in own}
-    values |= {row["what"]: row["value"] for row in tables.totals.to_pylist()}
+    own = [name for name in observed.results.queries.column_names if name.startswith(PREFIX)]
+    values = {name: fmean(counts) for name in own if len(counts := observed.cost(name))}
+    values |= observed.totals
     return [f"{label_of(key)} = {values[key]:,.6g}" for key in values if key.startswith(PREFIX)]
 
 

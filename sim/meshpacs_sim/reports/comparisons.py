@@ -8,8 +8,9 @@ import numpy as np
 
 from meshpacs_sim.churn.models import NoChurn, Sessions
 from meshpacs_sim.figures.figure import percent
+from meshpacs_sim.lab.observations import Observations
 from meshpacs_sim.lab.unused_keys import unused_keys
-from meshpacs_sim.reports.result_groups import Group, Observations, ResultFolder
+from meshpacs_sim.reports.result_groups import Group, ResultFolder
 from meshpacs_sim.reports.summaries import Summary
 from meshpacs_sim.statistics.batch_means import run_mean, warm_up_of
 from meshpacs_sim.statistics.intervals import Estimate, Floats

@@ -12,9 +12,10 @@ from typing import SupportsFloat
 import numpy as np
 
 from meshpacs.common.ids import SECOND
+from meshpacs_sim.lab.observations import Observations
 from meshpacs_sim.lab.own_measures import MEAN, PER_QUERY, PREFIX, label_of
 from meshpacs_sim.lab.viewers_run import complete_us
-from meshpacs_sim.reports.result_groups import Group, Observations
+from meshpacs_sim.reports.result_groups import Group
 from meshpacs_sim.statistics.batch_means import RunEstimate
 from meshpacs_sim.statistics.intervals import Estimate, Floats, gini_of
 from meshpacs_sim.statistics.replications import mean_of_runs, mean_over, quantile_over, share_over

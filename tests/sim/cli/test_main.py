@@ -1,6 +1,7 @@
 """The commands of `meshpacs-sim`, as users call them."""
 
 import importlib.util
+import re
 from pathlib import Path
 
 import pytest
@@ -133,3 +134,40 @@ def test_without_the_extra_commands_print_how_to_install_it(
 def test_a_mistyped_command_gets_a_hint(capsys: pytest.CaptureFixture[str]) -> None:
     assert main.run(["swep"]) == main.BROKEN
     assert "Did you mean `meshpacs-sim sweep`?" in capsys.readouterr().err
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize(
+    "values",
+    [
+        pytest.param(["measure.warm_up_queries=20"], id="the warm-up has the unpruned floods"),
+        pytest.param(["workload.queries_per_minute=1e6", "measure.queries=900"], id="unsent"),
+        pytest.param(
+            ["fidelity=kernel", "search.strategy=central_index", "churn.model=sessions"],
+            id="offline holders",
+        ),
+    ],
+)
+def test_run_and_sweep_print_the_same_means(
+    scenario: str, values: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    keys = dict(value.split("=") for value in ["measure.queries=30", *values])
+    words = [scenario, *(f"--set={key}={value}" for key, value in keys.items())]
+    assert main.run(["run", *words]) == 0
+    of_run = re.search(
+        r"a copy \((\S+)\).*on average (\S+) mess", capsys.readouterr().out, re.DOTALL
+    )
+    assert main.run(["sweep", *words, "--set=sweep.seeds=1", "--jobs=1"]) == 0
+    of_sweep = re.search(r"(\S+%) \[.*?\] +(\S+) \[", capsys.readouterr().out)
+    assert of_run
+    assert of_sweep
+    assert of_run.groups() == of_sweep.groups()
+
+
+def test_a_run_that_is_all_warm_up_prints_no_mean(
+    scenario: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main.run(["run", scenario, "--set=measure.warm_up_queries=3"]) == 0
+    output = capsys.readouterr().out
+    assert "all queries were part of the warm-up" in output
+    assert "on average" not in output
