@@ -7,20 +7,23 @@ from meshpacs_sim.figures.figure import SERIES, Plot
 from meshpacs_sim.figures.line_plot import Axis, Curve, Panel, curve_grid
 from meshpacs_sim.figures.table_plots import Column, Marks, dot_plot
 from meshpacs_sim.reports.policy_comparisons import (
+    POLICY_KEYS,
     Policies,
     by_conditions,
     difference,
     is_as_real_nodes,
     name_of,
 )
-from meshpacs_sim.reports.result_groups import Group
+from meshpacs_sim.reports.result_groups import Group, short_values
 from meshpacs_sim.reports.summaries import Summary
 from meshpacs_sim.statistics.intervals import Estimate
+
+MESSAGES = Axis("messages per query", logarithmic=True, unit="messages")
 
 PANELS = (
     ("found_rare", "Rare studies found", Axis("hit rate of rare studies", share=True)),
     ("found_popular", "Popular studies found", Axis("hit rate of popular studies", share=True)),
-    ("messages", "Messages per query", Axis("messages per query", logarithmic=True)),
+    ("messages", "Messages per query", MESSAGES),
     ("bytes", "Bytes per query", Axis("bytes per query", logarithmic=True)),
 )
 """Measure, title and axis of each panel of `hit_rates`."""
@@ -29,6 +32,8 @@ KINDS = {"rare": "rare studies", "popular": "popular studies"}
 
 REAL_NODES = "as real nodes: "
 """The beginning of the label of the policy that real nodes have."""
+
+DEFAULT_SEARCH = "default search"
 
 ROWS = 3
 """Maximum rows of panels, one for each condition, in one plot of `served_by_bytes`."""
@@ -42,11 +47,11 @@ def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
     ):
         return
     if len({summary.group.search for summary in summaries}) > 1:
-        lines = lines_of(summaries, lambda it: f"{it.search.partition(',')[0]}, {it.conditions}")
+        lines = lines_of(summaries, _cost_curve)
         panels = [(panel_of(title, lines, "messages", y), axis) for y, title, axis in PANELS[:2]]
         if len(lines) <= SERIES:
             title = "Hit rates of rare and popular studies against messages"
-            yield curve_grid("hit-rates", title, panels, PANELS[2][2], columns=1)
+            yield curve_grid("hit-rates", title, panels, MESSAGES, columns=1)
     swept = [summary for summary in summaries if summary.group.values.get(key) is not None]
     if 0 < len(lines := lines_of(swept, lambda group: group.name_without(key))) <= SERIES:
         panels = [(panel_of(title, lines, key, y), axis) for y, title, axis in PANELS]
@@ -56,35 +61,67 @@ def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
         yield curve_grid(f"by-{word.replace('_', '-')}-hit-rates", title, panels, Axis(label))
 
 
+def _cost_curve(group: Group) -> str:
+    """The curve of a point: it runs over the TTL if that varies, else over its whole strategy."""
+    strategy, *parameters = group.search.split(", ")
+    others = [parameter for parameter in parameters if not parameter.startswith("ttl ")]
+    constant = others if others != parameters else []
+    return ", ".join([strategy, *constant, group.conditions])
+
+
 def lines_of(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> Policies:
     """Group the summaries into curves.
 
-    A curve is named after its policy, unless another curve has the same policy.
+    A curve is named after its policy, and the conditions in which the curves of that policy differ.
+    If that is ambiguous, it has the name that `line_of` gives it.
     """
     lines: Policies = {}
     for summary in summaries:
         lines.setdefault(line_of(summary.group), []).append(summary)
     if not all(summary.estimate("holders") for summary in summaries):
         return lines
-    names = [_label(line) for line in lines.values()]
-    short = [name.partition(" (")[0] for name in names]
-    named = zip(names, short, lines.items(), strict=True)
+    policies = [_policy_label(line) for line in lines.values()]
+    names = []
+    for policy, line in zip(policies, lines.values(), strict=True):
+        alike = [other for other in lines.values() if _policy_label(other) == policy]
+        names.append(", ".join(filter(None, (policy, _own_conditions(line, alike)))))
     return {
-        name if short.count(its) == 1 else long + name.removeprefix(its): line
-        for name, its, (long, line) in named
+        (name if names.count(name) == 1 else key) + _holders_label(line): line
+        for name, (key, line) in zip(names, lines.items(), strict=True)
     }
 
 
-def _label(line: Sequence[Summary]) -> str:
+def _policy_label(line: Sequence[Summary]) -> str:
+    """The policy of a curve; for a single point, also its search."""
     group = line[0].group
-    holders = sum(_at(summary, "holders") for summary in line) / len(line)
     name = name_of(group.scenario.copies)
     if len(line) == 1:
-        is_default = group.search == "everyone" and group.scenario.fidelity == "engine"
-        return f"{'default search' if is_default else group.search}, {name}"
-    if is_as_real_nodes(group.scenario.copies):
-        name = REAL_NODES + name
-    return name if holders <= 1 else f"{name} ({holders:.1f} holders)"
+        return f"{DEFAULT_SEARCH if _is_default_search(group) else group.search}, {name}"
+    return REAL_NODES + name if is_as_real_nodes(group.scenario.copies) else name
+
+
+def _own_conditions(line: Sequence[Summary], alike: Sequence[Sequence[Summary]]) -> str:
+    """The swept values that tell a curve from the others of its policy, such as its degree."""
+    values = line[0].group.values
+    keys = [
+        key
+        for key, value in values.items()
+        if not key.startswith(POLICY_KEYS)
+        and all(point.group.values[key] == value for point in line)
+        and any(other[0].group.values[key] != value for other in alike)
+    ]
+    return short_values(values, keys)
+
+
+def _holders_label(line: Sequence[Summary]) -> str:
+    holders = sum(_at(summary, "holders") for summary in line) / len(line)
+    return f" ({holders:.1f} holders)" if len(line) > 1 and holders > 1 else ""
+
+
+def _is_default_search(group: Group) -> bool:
+    """Whether a point has the pruned flood of real nodes, which only the engine runs."""
+    scenario = group.scenario
+    return group.search == "everyone" and scenario.fidelity == "engine" and scenario.mesh.pruning
 
 
 def _at(summary: Summary, key: str) -> float:
@@ -103,14 +140,16 @@ def panel_of(title: str, lines: Policies, x: str, y: str, minus: Group | None = 
             if (found := difference([([summary], minus)], y) if minus else summary.estimate(y))
         ]
         places = [_at(summary, x) for summary, _ in points]
-        labels = [_search_label(summary.group) for summary, _ in points] if x == "messages" else []
+        labels = [search_label(summary.group) for summary, _ in points] if x == "messages" else []
         values = [found for _, found in points]
         series.append(Curve(name, places, values, labels=labels, bold=name.startswith(REAL_NODES)))
     return Panel(title, series)
 
 
-def _search_label(group: Group) -> str:
+def search_label(group: Group) -> str:
     """The parameters that tell a search from others of its strategy, else its TTL or its name."""
+    if _is_default_search(group):
+        return DEFAULT_SEARCH
     strategy, _, parameters = group.search.partition(", ")
     if parameters:
         return parameters.replace("ttl", "TTL")
@@ -129,7 +168,7 @@ def mechanisms(summaries: Sequence[Summary]) -> Iterator[Plot]:
         )
         columns = [
             Column("requests with\na copy online", served, share=True, numbered=True),
-            Column(f"hit rate\n({_search_label(base)})", found, share=True, numbered=True),
+            Column(f"hit rate\n({search_label(base)})", found, share=True, numbered=True),
             Column("space: holders\nof a study", [_marks(summaries, "holders")]),
         ]
         names = [

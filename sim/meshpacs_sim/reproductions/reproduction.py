@@ -41,6 +41,7 @@ NAMES = (
     "percolation",
     "bubblestorm",
     "demers1987",
+    "search_cost",
 )
 """Modules of this package, in the order of the page."""
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs_sim.cli import main
+from meshpacs_sim.lab import sweep
 from meshpacs_sim.lab.run_folders import write_files
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.result_plots import plots_of
@@ -107,15 +108,34 @@ def test_a_sweep_over_the_ttl_with_copies_draws_the_hit_rates_of_rare_studies(tm
     assert "no replication, hit rate of rare studies by messages" in by_messages.description
     assert "no replication, hit rate of rare studies by TTL (hops)" in drawn.description
     for axes in by_messages.figure.axes:
-        assert {tick.get_text().splitlines()[0] for tick in axes.get_xticklabels()} == {
-            "TTL 1",
-            "TTL 2",
-            "everyone",
-        }
+        assert axes.get_xscale() == "log"
+        ticks = [tick.get_text().splitlines()[0] for tick in axes.get_xticklabels()]
+        assert ticks == ["TTL 1", "TTL 2"]
+        assert sum(text.get_text().startswith("default search") for text in axes.texts) == 1
         none, real = (it for it in axes.containers if "default search" not in it.get_label())
         assert real.get_label().startswith("as real nodes")
-        assert none.lines[0].get_markerfacecolor() == "none"
-        assert real.lines[0].get_markerfacecolor() != "none"
+        assert real.lines[0].get_linewidth() > none.lines[0].get_linewidth()
     for axes in drawn.figure.axes:
         assert len(axes.get_legend_handles_labels()[1]) == 2
         assert all(tick == round(tick) for tick in axes.get_xticks())
+
+
+@pytest.mark.parametrize(
+    ("grid", "words"),
+    [
+        ({"mesh.topology.neighbours": [3, 6]}, ["neighbours 3", "neighbours 6"]),
+        (
+            {"search.strategy": ["digests"], "search.radius": [1, 2]},
+            ["radius 1", "radius 2"],
+        ),
+    ],
+)
+def test_each_value_of_a_second_swept_key_has_its_curve_over_the_ttl(tmp_path, grid, words):
+    small = {"mesh.size": [24], "measure.queries": [20], "copies.strategy": ["none"]}
+    sweep("rare-studies", {"search.ttl": [1, 2]} | small | grid, out=tmp_path, seeds=1, jobs=1)
+    folder = ResultFolder.load(tmp_path)
+    by_messages = next(plots_of(folder, [summary_of(group) for group in folder.groups]))
+    for axes in by_messages.figure.axes:
+        assert axes.get_xscale() == "log"
+        curves = {it.get_label(): len(it.lines[0].get_xdata()) for it in axes.containers}
+        assert curves == {f"no replication, {value}": 2 for value in words}

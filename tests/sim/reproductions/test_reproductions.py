@@ -7,6 +7,7 @@ import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import main
+from meshpacs_sim.figures.figure import percent, plain
 from meshpacs_sim.graphs.random_graphs import regular
 from meshpacs_sim.reproductions import (
     bubblestorm,
@@ -18,6 +19,7 @@ from meshpacs_sim.reproductions import (
     plumtree,
     random_probing,
     random_walk,
+    search_cost,
 )
 from meshpacs_sim.reproductions.reproduction import (
     NAMES,
@@ -34,7 +36,7 @@ from meshpacs_sim.reproductions.reproduction import (
     verdict,
     within,
 )
-from meshpacs_sim.statistics.intervals import mean_of
+from meshpacs_sim.statistics.intervals import Estimate, mean_of
 from meshpacs_sim.strategies.digests import Digests
 
 pytestmark = pytest.mark.expensive
@@ -167,3 +169,30 @@ def test_a_value_without_a_verdict_is_neither_reproduced_nor_missed() -> None:
     findings = [Finding("grid", 0, certain(30), "", None), exactly("count", 7, 7)]
     assert Reproduction(published("lv2002"), findings, []).passed
     assert "1 without a verdict" in verdict(findings)
+
+
+def test_the_readmes_figure_is_missed_if_a_value_moves_or_the_intervals_overlap() -> None:
+    values = published("search_cost").values
+    ours = {what: certain(value) for what, value in values.items()}
+    assert all(finding.passed for finding in search_cost.compare(values, ours))
+    ours["default search, replication: messages"] = certain(500)
+    ours["TTL 1, no replication: rare studies found"] = Estimate(0.135, 0.0, 0.3, 5)
+    assert [it.what for it in search_cost.compare(values, ours) if not it.passed] == [
+        "default search, replication: messages",
+        "TTL 1, replication: rare studies found, above the interval without",
+    ]
+
+
+def test_the_readme_and_its_figure_have_the_values_that_are_reproduced() -> None:
+    root = Path(__file__).parents[3]
+    values = published("search_cost").values
+    figure = (root / "docs/pictures/search-cost.svg").read_text(encoding="utf-8")
+    for what, value in values.items():
+        if what.endswith("found"):
+            assert f"{percent(value)} -->" in figure, what
+    readme = " ".join((root / "README.md").read_text(encoding="utf-8").split())
+    assert f"{100 * values['TTL 2, replication: rare studies found']:.0f} % of the rare" in readme
+    for search in ("TTL 2, no replication", "default search, replication"):
+        messages = plain(values[f"{search}: messages"])
+        assert f"{messages} messages" in figure
+        assert f"for {messages}" in readme
