@@ -99,6 +99,25 @@ def test_a_list_with_ticks_refreshes_and_a_vanished_study_loses_its_tick(studies
     )
 
 
+def test_buttons_keep_their_places_when_ticked_studies_vanish(studies, open_page):
+    ticked = [studies.receive(1), studies.receive(2)]
+    page = studies.open(open_page)
+    for uid in ticked:
+        studies.box(uid).check()
+    fetch = page.locator(".selection").get_by_text("Fetch here")
+    fetch.hover()
+    place = fetch.bounding_box()
+    for uid in ticked:
+        studies.erase(uid)
+        studies.refresh()
+        expect(studies.box(uid)).to_have_count(0)
+        assert fetch.bounding_box() == place
+        expect(page.locator("[data-images]")).to_have_js_property("inert", value=True)
+    expect(fetch).to_have_js_property("inert", value=True)
+    page.mouse.move(0, 0)
+    expect(fetch).to_be_hidden()
+
+
 def test_marking_all_skips_a_study_that_came_after_the_tick(studies, open_page):
     first, _ = studies.receive(1), studies.receive(2)
     page = studies.open(open_page)

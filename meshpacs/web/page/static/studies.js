@@ -28,7 +28,8 @@ function showRows(html) {
   rows.innerHTML = html;
   for (const box of boxes()) box.checked = picked.includes(box.value);
   if (pickedStudies().length < picked.length) pickedGone.hidden = false;
-  showSelection();
+  updateActions();
+  if (!pickedStudies().length && !selection.matches(":hover")) showSelection();
   offerListedModalities();
 }
 
@@ -142,6 +143,7 @@ else listOthers().catch(showError).then(refreshLater);
 
 const selection = document.querySelector(".selection");
 const transfers = document.getElementById("transfers");
+const actions = selection.querySelectorAll(":scope > :not(span)");
 const compare = selection.querySelector("[data-images]");
 const pickedGone = document.getElementById("picked-gone");
 let running = 0;
@@ -158,19 +160,29 @@ function noteSeen() {
   marks.seen.value = shown.seen;
 }
 
-function showSelection() {
+/** Disable the actions that do not apply to the ticked studies. None moves: a user may be aiming at it. */
+function updateActions() {
   const picked = pickedStudies();
-  selection.hidden = !picked.length;
   if (marks && !picked.length) marks.all.checked = false;
   selection.querySelector("output").value = picked.length;
-  compare.hidden = picked.length !== 2;
+  for (const action of actions) action.inert = !picked.length;
+  compare.inert = picked.length !== 2;
   const [first, second] = picked.map(encodeURIComponent);
   compare.href = `${compare.dataset.images}${first}?with=${second}`;
   for (const link of selection.querySelectorAll("[data-of-one]")) {
-    link.hidden = picked.length !== 1;
+    link.inert = picked.length !== 1;
     link.href = link.dataset.ofOne + first;
   }
 }
+
+/** Show only the actions that apply to the ticked studies. */
+function showSelection() {
+  updateActions();
+  selection.hidden = !pickedStudies().length;
+  for (const action of actions) action.hidden = action.inert;
+}
+
+selection.addEventListener("mouseleave", showSelection);
 
 selection.addEventListener("click", ({ target }) => {
   const button = target.closest("button");
