@@ -55,7 +55,7 @@ def copy_problems(
             "config.toml, or make backups.",
         )
     elif copies.owed <= copies.lost + copies.missing:  # these are reported already
-        own = copies.studies - copies.foreign
+        own = copies.own_studies
         if copies.arriving and not alone:
             yield Problem(Health.FINE, "Studies have just arrived. Their copies are made next.")
         elif own and not (copies.arriving or risks or overdue or copies.failing):

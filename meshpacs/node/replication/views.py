@@ -133,6 +133,11 @@ class CopiesView(Frozen):
     """Studies that are here and have no counted copy elsewhere, including restricted ones."""
     delay_limit: DelayLimitView = DelayLimitView()
 
+    @property
+    def own_studies(self) -> int:
+        """Coordinated studies that this clinic owns."""
+        return self.studies - self.foreign
+
 
 class PopularStudyView(Frozen, kw_only=True):
     """The demand for a study, and its copies."""

@@ -1,6 +1,7 @@
 """The view "Mesh" claims only what is known, and keeps names as text."""
 
 import re
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -177,6 +178,19 @@ async def test_each_count_of_studies_says_what_it_counts(tmp_path):
         shown = (await browser.get("/mesh")).body.decode()
     assert "<dt>All studies stored here</dt><dd>1</dd>" in shown
     assert "<dt>Our studies</dt><dd>0</dd>" in shown
+
+
+async def test_our_studies_exclude_those_to_which_we_have_only_added(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(copies_least=2)
+        copies = replace(await nord.service.copies.overview(), studies=5, foreign=1)
+        monkeypatch.setattr(type(nord.service.copies), "overview", AsyncMock(return_value=copies))
+        browser = Browser(nord.service, tmp_path)
+        await browser.sign_in()
+        shown = (await browser.get("/mesh")).body.decode()
+    text = re.sub(r"<.*?>", " ", shown)
+    assert re.findall(r"Our studies\s+(\d+)", text) == ["4"]
+    assert re.search(r"Studies whose copies we manage\s+5", text)
 
 
 def test_a_card_keeps_its_state_during_a_transfer():

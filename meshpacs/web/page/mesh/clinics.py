@@ -56,7 +56,7 @@ def own_clinic(texts: Texts, status: StatusView, copies: CopiesView) -> Clinic:
     archive = status.archive
     facts = [(texts("mesh.studies"), texts.number(archive.studies))]
     if copies.on:
-        facts.append((texts("mesh.our_studies"), texts.number(copies.studies)))
+        facts.append((texts("mesh.our_studies"), texts.number(copies.own_studies)))
     facts += [
         (texts("mesh.held_for_others"), texts.number(copies.held)),
         (texts("mesh.free"), texts.size(archive.disk_free_bytes)),

@@ -44,7 +44,7 @@ def draw_copies(texts: Texts, members: Sequence[Clinic], copies: CopiesView) -> 
     count = len({label.name for label in owners + holders}) + 1
     if copies.owed:
         holders.append(Label(texts("mesh.lacking", n=copies.owed), "lacking"))
-    own = Label(members[0].name, "own", texts("mesh.own_studies", n=copies.studies))
+    own = Label(members[0].name, "own", texts("mesh.own_studies", n=copies.own_studies))
     left = _Column(texts("mesh.we_hold"), owners)
     return _figure(left, own, _Column(texts("mesh.they_hold"), holders), clinics=count)
 
