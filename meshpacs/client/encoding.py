@@ -12,6 +12,13 @@ _ITEM_TAG = b"\xfe\xff\x00\xe0"
 
 _SET_SYNTAX = "Set file_meta.TransferSyntaxUID to the transfer syntax of its source."
 
+_NOT_IN_CHARSET = (
+    'has letters that its character set lacks. Set SpecificCharacterSet to "ISO_IR 192".'
+)
+_NOT_DECODED = (
+    "is still in the character set of its source. Call the source's decode() right after reading."
+)
+
 
 def encode(dataset: Dataset) -> bytes:
     """Write a data set, without changing it. The default is Explicit VR Little Endian.
@@ -57,21 +64,26 @@ def _is_encapsulated(pixels: object) -> bool:
 
 
 def _check_letters(dataset: Dataset, written: Dataset) -> None:
-    """Refuse letters that the character set lacks: pydicom writes question marks for them."""
-    for element in dataset.elements():
-        tag = element.tag
-        if isinstance(element, RawDataElement):  # its bytes were copied
+    """Refuse letters that would change.
+
+    pydicom writes question marks for those that the character set lacks. In a sequence, it copies
+    the bytes of a text that it has not decoded yet, even into another character set.
+    """
+    has_same_charset = dataset.original_character_set == written.original_character_set
+    for unparsed in dataset.elements():
+        is_copied = isinstance(unparsed, RawDataElement)
+        if is_copied and has_same_charset:
             continue
+        tag = unparsed.tag
+        element = dataset[tag]
         if element.VR == "SQ" and written[tag].VR == "SQ":
             for item, written_item in zip(element.value, written[tag].value, strict=True):
                 _check_letters(item, written_item)
         elif element.VR in CUSTOMIZABLE_CHARSET_VR and (letters := _non_ascii(element.value)):
             is_text = written[tag].VR in CUSTOMIZABLE_CHARSET_VR  # an implicit VR may be unknown
             if is_text and _non_ascii(written[tag].value) != letters:
-                raise ValueError(
-                    f"{element.keyword or tag} has letters that its character set lacks. "
-                    'Set SpecificCharacterSet to "ISO_IR 192".'
-                )
+                cause = _NOT_DECODED if is_copied else _NOT_IN_CHARSET
+                raise ValueError(f"{element.keyword or tag} {cause}")
 
 
 def _non_ascii(value: object) -> list[str]:

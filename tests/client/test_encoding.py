@@ -53,6 +53,23 @@ def test_letters_outside_the_character_set_are_refused_also_in_sequences(keyword
         assert "Łukasz".encode() in encode(image)
 
 
+@pytest.mark.filterwarnings("ignore:Failed to decode")
+def test_a_sequence_is_copied_into_another_character_set_only_after_decoding():
+    item = Dataset()
+    item.IssuerOfPatientID = "Köln"
+    source = sample()
+    source.OtherPatientIDsSequence = [item]
+    source = written(source)
+    result = sample()
+    result.OtherPatientIDsSequence = source.OtherPatientIDsSequence
+    assert "Köln".encode("latin-1") in encode(result)
+    result.SpecificCharacterSet = "ISO_IR 192"
+    with pytest.raises(ValueError, match=r"IssuerOfPatientID is still in .* decode\(\)"):
+        encode(result)
+    source.decode()
+    assert "Köln".encode() in encode(result)
+
+
 def test_a_private_text_with_an_implicit_vr_is_not_taken_for_lost():
     image = sample()
     image.file_meta.TransferSyntaxUID = ImplicitVRLittleEndian
