@@ -55,6 +55,11 @@ def search_key(keyword: str, value: object) -> str:
 
 def _check_present(keyword: str, values: Iterable[object]) -> None:
     for value in values:
+        if str(value).isspace():  # as an empty key, it would match all patients
+            raise LocalFault(
+                f"{keyword} has only spaces, which stand for an empty cell of a table.",
+                'Leave out the empty cells, or give "" to match everything.',
+            )
         if not isinstance(value, str | PersonName) and str(value) in _EMPTY_CELLS:
             raise LocalFault(
                 f"{keyword} has the value {value}, which stands for an empty cell of a table.",

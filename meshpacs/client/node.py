@@ -16,7 +16,7 @@ from pydicom import Dataset, dcmread
 from pydicom.config import disable_value_validation
 
 from meshpacs.admin_client import completeness
-from meshpacs.admin_client.search_hints import name_hint, shared_id_hint
+from meshpacs.admin_client.search_hints import empty_result_hint, shared_id_hint
 from meshpacs.admin_client.studies import all_matches, first_matches, study_files
 from meshpacs.admin_client.transport import FIND_S, Client, Json
 from meshpacs.admin_client.wording import plural, safe
@@ -74,7 +74,7 @@ class Node:
         string only requests the attribute. `text` is a query for all attributes and reports, and
         `limit` the highest number of matches.
 
-        A Patient ID means this clinic's patient, if it has one with that ID. Warns if different
+        Each Patient ID means this clinic's patient, if it has one with that ID. Warns if different
         people in the result still share an ID of the search.
 
         Raises:
@@ -101,7 +101,7 @@ class Node:
             answered=[member["name"] for member in members if completeness.has_answered(member)],
             unheard=[member["name"] for member in members if not completeness.has_answered(member)],
             gaps=gaps,
-            hint="" if found["matches"] else name_hint(search_keys, _python_key),
+            hint=empty_result_hint(found, search_keys, _python_key),
         )
         if shared := shared_id_hint(found):
             warnings.warn(safe(shared), SharedIdWarning, stacklevel=2)

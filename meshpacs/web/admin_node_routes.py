@@ -16,7 +16,7 @@ from meshpacs.common.limits import (
     MAX_TTL,
 )
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import Level
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.study_sender import send_studies
 from meshpacs.dicom.scu.requestor import AeEndpoint
@@ -28,10 +28,12 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.delivery import DeliveryService
+from meshpacs.node.local_ids.local_patients import with_stranger_filter
 from meshpacs.node.patients.shared_ids import SharedIds
 from meshpacs.node.search.study_search import find_text
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.query.merge import QueryResult
+from meshpacs.query.naming import exact_values
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Ball, Everyone, Query
 from meshpacs.query.typed_search import read_search
@@ -75,7 +77,7 @@ class FindBody(Body):
     `limit` then has no effect.
     """
     without_strangers: bool = False
-    """Whether a Patient ID in `keys` means this clinic's patient, as it does for C-FIND."""
+    """Whether each Patient ID in `keys` means this clinic's patient, as one does for C-FIND."""
     dicom_json: bool = False
     budget_s: float | None = None
     emergency: str | None = None
@@ -88,8 +90,9 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     [text query](text-search.md). `ball` is the TTL, `limit` the rows of each clinic, `emergency` a
     reason. With `whole` and without `text`, all matches come in `matches` events. With
     `dicom_json`, each match has that key, with its attributes in the DICOM JSON model. With
-    `without_strangers` and without `text`, a Patient ID means this clinic's patient, as for C-FIND.
+    `without_strangers` and without `text`, each Patient ID means this clinic's patient, if any.
     `shared_ids`, if present, lists the search's Patient IDs that different people still have.
+    `clinic_issuer`, if present, is the issuer of the clinic whose name was given as an issuer.
     """
     _check_limits(body)
     query = parse_query(body.keys, body.level, limit=body.limit)
@@ -97,7 +100,7 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
         query = with_text(query, body.all_text)
     scope = Ball(body.ball) if body.ball else Everyone() if body.scope == "mesh" else None
     local = body.scope == "local"
-    level = {"level": body.level}
+    about = {"level": body.level} | _clinic_issuer_json(node, query)
     budget_us = None if body.budget_s is None else int(body.budget_s * SECOND)
     if body.text:
         typed = read_search(body.text, query.keys, datetime.now(UTC).astimezone().date())
@@ -107,13 +110,13 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
         )
         shared = SharedIds(typed.queries, node.patients.person)
         shared.add(result.matches)
-        return level | query_json(result, with_dicom_json=body.dicom_json) | _shared_json(shared)
+        return about | query_json(result, with_dicom_json=body.dicom_json) | _shared_json(shared)
     await _open_restricted(node, [query], body.emergency, send)
-    selects = None
-    if body.without_strangers:
-        query, selects = await node.local_patients.without_strangers(query, None)
+    meant = await node.local_patients.meant_by(query) if body.without_strangers else {}
+    query, selects = with_stranger_filter(query, None, meant)
     # An ID that means one of this clinic's patients must not also find the one who had it before.
-    query, selects = node.finder.former_ids.in_query(query, selects, is_typed=selects is None)
+    other_ids = set(exact_values(query, PATIENT_ID)) - meant.keys()
+    query, selects = node.finder.former_ids.in_query(query, selects, typed=other_ids)
     shared = SharedIds([query], node.patients.person)
 
     def selected(found: QueryResult) -> Json:
@@ -129,13 +132,25 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
             while (page := await pages.next()) is not None:
                 last = selected(page)
                 await send({"event": "matches", "matches": last["matches"]})
-        return level | last | {"matches": []} | _shared_json(shared)
+        return about | last | {"matches": []} | _shared_json(shared)
     async with node.finder.find(
         query, scope, local_only=local, budget_us=budget_us, names_patient=True
     ) as finding:
         async for progress in finding:
             await send({"event": "progress", **to_json(progress)})
-        return level | selected(await finding.result()) | _shared_json(shared)
+        return about | selected(await finding.result()) | _shared_json(shared)
+
+
+def _clinic_issuer_json(node: WholeNode, query: Query) -> Json:
+    asked = exact_values(query, ISSUER_OF_PATIENT_ID)
+    if len(asked) != 1:
+        return {}
+    issuers = {**node.context.issuers(), node.context.node: node.patients.own_issuer}
+    for member, name in node.context.names().items():
+        issuer = issuers.get(member)
+        if name.casefold() == asked[0].casefold() and issuer and issuer != asked[0]:
+            return {"clinic_issuer": issuer}
+    return {}
 
 
 def _shared_json(shared: SharedIds) -> Json:

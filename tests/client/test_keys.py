@@ -14,6 +14,8 @@ from meshpacs.errors import LocalFault
     [
         ("PatientID", "4711.0", "4711.0"),
         ("PatientID", "nan", "nan"),
+        ("PatientID", "", ""),
+        ("PatientID", "*", "*"),
         ("PatientID", np.array([4711, 4712]), "4711\\4712"),
         ("PatientWeight", 70.5, "70.5"),
         ("SeriesNumber", [2, np.float32(3)], "2\\3.0"),
@@ -33,6 +35,8 @@ def test_texts_integers_dates_and_the_numbers_of_numeric_keys_pass(keyword, valu
         ("StudyDate", 20240131.0, "is a float"),
         ("PatientID", [4711.0, float("nan")], "nan, which stands for an empty cell"),
         ("PatientID", ["4711", None], "empty cell"),
+        ("PatientID", " ", "only spaces"),
+        ("PatientName", ["Muster*", "\t"], "only spaces"),
         ("PatientWeight", float("nan"), "empty cell"),
         ("StudyDate", np.datetime64("NaT", "D"), "NaT, which stands for an empty cell"),
     ],

@@ -20,6 +20,7 @@ from meshpacs.admin_client import run_as_service, transport
 from meshpacs.client import StoreReport
 from meshpacs.client import node as client_node
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.errors import IncompleteWarning, LocalFault, SharedIdWarning, Unavailable
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.search.former_ids import FormerIds
@@ -211,10 +212,34 @@ async def test_a_patient_id_means_our_patient_and_warns_if_it_is_still_shared(me
     def script(keys):
         return node.find(**keys)
 
-    for keys in ({"PatientID": ["7", "8"]}, {"PatientID": "7", "IssuerOfPatientID": ""}):
+    for numbers in ("7", ["7", "8"]):
         with pytest.warns(SharedIdWarning, match="The Patient ID 7 belongs to more") as warned:
-            found = await call(script, keys)
+            found = await call(script, {"PatientID": numbers, "IssuerOfPatientID": ""})
         assert (len(found), found.gaps, warned[0].filename) == (3, (), __file__)
+
+
+@pytest.mark.parametrize(("most_rows", "searches"), [(100, 1), (3, 3)])
+async def test_each_id_of_a_list_means_our_patient_if_we_have_one(mesh, most_rows, searches):
+    north = await mesh.founder(issuer="N")
+    node = await client_of(north)
+    ours = [dataset(number, **EVA, PatientID=str(number), Modality="CT") for number in (1, 2, 3)]
+    theirs = [
+        dataset(10 + number, **KARL, PatientID=str(number), IssuerOfPatientID="S", Modality="MR")
+        for number in (3, 4)
+    ]
+    await call(node.store, ours + theirs)
+    search = north.service.patients.search
+    asked = []
+
+    async def limited_search(query, **options):
+        asked.append(query)
+        return await search(replace(query, limit=most_rows), **options)
+
+    north.service.patients.search = limited_search
+    found = await call(node.find, PatientID=["1", "2", "3", "4"], ModalitiesInStudy="MR")
+    assert [match.PatientID for match in found] == ["4"]
+    assert len(asked) == searches
+    assert "3 belongs to more" in await command(north, "find", "PatientID=3\\4")
 
 
 async def test_the_command_keeps_its_rows_and_says_that_an_id_is_shared(mesh):
@@ -234,8 +259,11 @@ async def test_a_former_id_finds_its_patient_only_until_another_one_has_it(mesh)
     changed = {"7": [PatientId("8", "N")]}
     north.service.finder.former_ids = FormerIds(lambda _: (), lambda old: changed.get(old, ()))
     assert names(await call(node.find, PatientID="7")) == ["Beispiel^Karl"]
+    await call(node.store, dataset(3, PatientName="Zeh^Uta", PatientID="9"))
+    assert names(await call(node.find, PatientID=["7", "9"])) == ["Beispiel^Karl", "Zeh^Uta"]
     await call(node.store, dataset(2, **EVA))
     assert names(await call(node.find, PatientID="7")) == ["Muster^Eva"]
+    assert names(await call(node.find, PatientID=["7", "9"])) == ["Muster^Eva", "Zeh^Uta"]
 
 
 async def test_an_empty_result_has_the_hint_of_the_command(mesh):
@@ -245,6 +273,27 @@ async def test_an_empty_result_has_the_hint_of_the_command(mesh):
     assert repr(found).endswith("Try PatientName='Muster*'.")
     assert found.gaps == ()
     assert (await call(node.find, PatientName="Muster^Eva")).hint == ""
+
+
+async def test_the_hint_finds_a_name_in_either_order(mesh):
+    node = await client_of(await mesh.founder())
+    await call(node.store, [dataset(1, **EVA), dataset(2, PatientName="van der Berg^Anna")])
+    for name in ("Eva Muster", "Muster Eva", "Anna van der Berg", "van der Berg"):
+        patterns = re.findall(r"'(.*?)'", (await call(node.find, PatientName=name)).hint)
+        assert sum([len(await call(node.find, PatientName=one)) for one in patterns]) == 1, name
+
+
+async def test_a_clinics_name_as_issuer_gets_a_hint_with_its_issuer(mesh):
+    north = await mesh.founder("North", issuer="N-1")
+    await mesh.member("South", north, issuer="S-2")
+    await until(lambda: "S-2" in north.context.issuers().values())
+    node = await client_of(north)
+    for name, issuer in [("South", "S-2"), ("north", "N-1")]:
+        found = await call(node.find, IssuerOfPatientID=name)
+        assert found.hint.endswith(f"Try IssuerOfPatientID='{issuer}'.")
+        printed = await command(north, "find", f"IssuerOfPatientID={name}")
+        assert f"IssuerOfPatientID={issuer}" in printed
+    assert (await call(node.find, IssuerOfPatientID="S-2")).hint == ""
 
 
 async def test_a_limit_warns_only_if_it_has_cut_the_result(mesh):
@@ -310,7 +359,12 @@ async def test_the_result_of_the_recipe_is_valid_and_agrees_with_the_images(
 ):
     north = await mesh.founder()
     node = await client_of(north)
-    await call(node.store, SAMPLES / "98892001")
+    other_id = pydicom.Dataset()
+    other_id.update({"PatientID": "1", "TypeOfPatientID": "TEXT", "IssuerOfPatientID": "Köln"})
+    images = [pydicom.dcmread(path) for path in SAMPLES.glob("98892001/*/*")]
+    for image in images:
+        image.update({"SpecificCharacterSet": "ISO_IR 100", "OtherPatientIDsSequence": [other_id]})
+    await call(node.store, images)
     monkeypatch.setenv("MESHPACS_HOME", str(north.home.folder))
     manual = (ROOT / "docs/python.md").read_text("utf-8")
     recipes = re.findall(r"```python\n(.*?)```", manual, re.DOTALL)
@@ -320,6 +374,7 @@ async def test_the_result_of_the_recipe_is_valid_and_agrees_with_the_images(
     for fetched in await call(list, await call(node.fetch, found)):
         files[fetched.Modality] = tmp_path / fetched.Modality
         fetched.save_as(files[fetched.Modality])
+    assert "Köln".encode() in files["SR"].read_bytes()
     validated = await trio.run_process(["dciodvfy", files["SR"]], capture_stderr=True, check=False)
     compared = await trio.run_process(["dcentvfy", *files.values()], capture_stderr=True)
     assert b"BasicTextSR" in validated.stderr

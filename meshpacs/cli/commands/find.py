@@ -16,7 +16,7 @@ from meshpacs.admin_client.completeness import (
     missing_answer,
     not_indexed,
 )
-from meshpacs.admin_client.search_hints import name_hint, shared_id_hint
+from meshpacs.admin_client.search_hints import empty_result_hint, shared_id_hint
 from meshpacs.admin_client.studies import all_matches
 from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import (
@@ -171,7 +171,7 @@ def find(
     yield from _found_lines(found)
     if keep:
         yield (KEPT if "kept" in found else "No clinic's answer is missing, so nothing is kept.")
-    if not found["matches"] and (advice := name_hint(keys, _shell_key)):
+    if advice := empty_result_hint(found, keys, _shell_key):
         yield advice
 
 

@@ -4,7 +4,7 @@ Workstations ask for priors by the Patient ID alone, and hang whatever they get.
 have given the same number to a stranger.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
 from meshpacs.archive.index.patient_studies import FirstImage
@@ -58,10 +58,14 @@ class LocalPatients(Component):
 
         No other clinic is asked.
         """
-        studies = await self._studies_with(number)
-        if not studies:
+        return await self._with_ids([number])
+
+    async def _with_ids(self, numbers: Sequence[str]) -> list[Person]:
+        studies = await self._studies_with(numbers)
+        if without_study := set(numbers) - {patient_in(study.record).number for study in studies}:
             entries = await self._orders.in_worklist()
-            studies = [self._as_match(entry) for entry in entries if entry.patient.number == number]
+            scheduled = (entry for entry in entries if entry.patient.number in without_study)
+            studies += map(self._as_match, scheduled)
         newest: dict[object, Match] = {}
         for study in studies:
             newest.setdefault(patient_in(study.record), study)
@@ -77,7 +81,7 @@ class LocalPatients(Component):
 
     async def newest_study(self, person: Person) -> str:
         """The UID of a local patient's newest study, if possible with images; empty without one."""
-        studies = [*filter(person.has, await self._studies_with(person.patient.number))]
+        studies = [*filter(person.has, await self._studies_with([person.patient.number]))]
         return study_uid_of(min(studies, key=has_only_attachments)) if studies else ""
 
     async def states_issuer(self, person: Person) -> bool:
@@ -97,12 +101,15 @@ class LocalPatients(Component):
     async def _first_image(self, study_uid: str) -> FirstImage | None:
         return await self._context.executor.read(self._context.archive.first_image, study_uid)
 
-    async def _studies_with(self, number: str) -> list[Match]:
-        """The studies here that have this local ID, the newest first."""
+    async def _studies_with(self, numbers: Sequence[str]) -> list[Match]:
+        """The studies here that have one of these local IDs, each ID's newest first."""
         tags = {*PERSON_TAGS, STUDY_DATE, STUDY_TIME, tag_of("ModalitiesInStudy")}
-        query = Query(Level.STUDY, ((PATIENT_ID, (number,)),), tuple(sorted(tags)))
-        found = (await self._patients.search(query, local_only=True)).matches
-        studies = [study for study in found if await self._has_local_id(study)]
+        query = Query(Level.STUDY, ((PATIENT_ID, tuple(numbers)),), tuple(sorted(tags)))
+        found = await self._patients.search(query, local_only=True)
+        if found.truncated and (half := len(numbers) // 2):  # an ID may have been cut off
+            first = await self._studies_with(numbers[:half])
+            return first + await self._studies_with(numbers[half:])
+        studies = [study for study in found.matches if await self._has_local_id(study)]
         return sorted(studies, key=lambda study: moment_of(study.record), reverse=True)
 
     async def _has_local_id(self, study: Match) -> bool:
@@ -127,22 +134,45 @@ class LocalPatients(Component):
     ) -> tuple[Query, Predicate | None]:
         """A query, and `selects` with a filter for the strangers who have its one Patient ID.
 
-        Nothing changes if the query has the issuer as a key, or names a study or another person.
+        A workstation's list of IDs is answered as it was asked.
+        """
+        if len(exact_values(query, PATIENT_ID)) != 1:
+            return query, selects
+        return with_stranger_filter(query, selects, await self.meant_by(query))
+
+    async def meant_by(self, query: Query) -> dict[str, list[Person]]:
+        """This clinic's patients that a query's Patient IDs mean, by ID.
+
+        An ID means none if the query has the issuer as a key, or names a study or another person.
         """
         numbers = exact_values(query, PATIENT_ID)
         names_study = any(exact_values(query, tag) for tag in _NAMING_A_STUDY)
-        if len(numbers) != 1 or names_study or ISSUER_OF_PATIENT_ID in dict(query.keys):
-            return query, selects
-        people: list[Person] = []
+        if not numbers or names_study or ISSUER_OF_PATIENT_ID in dict(query.keys):
+            return {}
+        by_id: dict[str, list[Person]] = {}
         with suppress(MeshError):  # the query itself reports a failing archive
-            people = await self.with_id(numbers[0])
-        if not any(_fits(query, person.study.record) for person in people):
-            return query, selects
+            for person in await self._with_ids(numbers):
+                by_id.setdefault(person.patient.number, []).append(person)
+        return {
+            number: people
+            for number, people in by_id.items()
+            if any(_fits(query, person.study.record) for person in people)
+        }
 
-        def is_wanted(record: Record) -> bool:
-            return not _is_stranger(record, people) and (not selects or selects(record))
 
-        return with_person_tags(query), is_wanted
+def with_stranger_filter(
+    query: Query, selects: Predicate | None, meant: Mapping[str, Collection[Person]]
+) -> tuple[Query, Predicate | None]:
+    """A query, and `selects` with a filter for the strangers who have a `meant` patient's ID."""
+    if not meant:
+        return query, selects
+
+    def is_wanted(record: Record) -> bool:
+        people = meant.get(patient_in(record).number)
+        is_stranger = people is not None and _is_stranger(record, people)
+        return not is_stranger and (not selects or selects(record))
+
+    return with_person_tags(query), is_wanted
 
 
 def _fits(query: Query, patient: Record) -> bool:
@@ -157,11 +187,11 @@ def with_person_tags(query: Query) -> Query:
 
 
 def _is_stranger(record: Record, people: Collection[Person]) -> bool:
-    """Whether a match has these people's ID from another issuer, and is clearly none of them."""
+    """Whether a match with these people's ID has another issuer, and is clearly none of them."""
     other = patient_in(record)
     for person in people:
         own = person.patient
-        if other.number != own.number or (own.issuer and other.issuer == own.issuer):
+        if own.issuer and other.issuer == own.issuer:
             return False
         may_be_same = person.is_linked_with(other) or not compare(own, other, Ids.LINKED).is_other
         if may_be_same and not person.rejects(other):

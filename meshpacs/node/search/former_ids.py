@@ -4,7 +4,7 @@ Corrected studies have the new ID, so the query asks for that, too. Another clin
 somebody else, so the matches are then filtered by its issuer.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.common.patient_id import PatientId
@@ -22,14 +22,14 @@ class FormerIds(Component):
     """Returns the IDs that have replaced one, with or without a merge."""
 
     def in_query(
-        self, query: Query, selects: Predicate | None = None, *, is_typed: bool = False
+        self, query: Query, selects: Predicate | None = None, *, typed: Collection[str] = ()
     ) -> tuple[Query, Predicate | None]:
         """A query that also finds the new IDs, and `selects` with the filter that it needs.
 
         An ID that was changed without a merge may be another patient's by now. It counts only if
-        it `is_typed` by a user, since a program would take all matches for one patient's.
+        it is among the IDs `typed` by a user: a program would take all matches for one patient's.
         """
-        if not (later := {new for _, new in self._replaced(query, is_typed=is_typed)}):
+        if not (later := {new for _, new in self._replaced(query, typed)}):
             return query, selects
         asked = exact_values(query, PATIENT_ID)
 
@@ -46,17 +46,17 @@ class FormerIds(Component):
         queries = []
         replaced = set()
         for query in search.queries:
-            found = self._replaced(query, is_typed=True)
+            found = self._replaced(query, typed=exact_values(query, PATIENT_ID))
             queries.append(_with_ids(query, {new for _, new in found}) if found else query)
             replaced |= found
         return replace(search, queries=tuple(queries), former_ids=tuple(replaced))
 
-    def _replaced(self, query: Query, *, is_typed: bool) -> set[tuple[str, PatientId]]:
+    def _replaced(self, query: Query, typed: Collection[str]) -> set[tuple[str, PatientId]]:
         """Each Patient ID of a query with each ID that has replaced it."""
         found: set[tuple[str, PatientId]] = set()
         for number in exact_values(query, PATIENT_ID):
             found |= {(number, new_id) for new_id in self._merged_into(PatientId(number, ""))}
-            if is_typed:
+            if number in typed:
                 found |= {(number, new_id) for new_id in self._changed_to(number)}
         return found
 
