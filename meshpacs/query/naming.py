@@ -9,6 +9,7 @@ Nor do placeholders such as `Unknown^Unknown` or 1900-01-01, which strangers sha
 import re
 import unicodedata
 from collections.abc import Callable, Collection
+from itertools import combinations, product
 
 from meshpacs.dataset.ages import UNKNOWN_DATE
 from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, Level, tag_of
@@ -131,6 +132,42 @@ def is_covered(
             if words == stored or (is_similar and all(words & part for part in parts[:2])):
                 return True
     return False
+
+
+def asked_tokens(patient: NamedPatient) -> list[bytes]:
+    """The birth day with each whole name, and with each pair of its words (PROTOCOL 5.15).
+
+    One of these is among the `stored_tokens` of each name that `is_covered` accepts.
+    """
+    day = birth_day(patient.birth_date) or 0
+    names = whole_names(patient.name)
+    pairs = (pair for words in names for pair in combinations(words, 2))
+    return sorted({_token(day, words) for words in (*names, *pairs)})
+
+
+def stored_tokens(name: str, day: int) -> set[bytes]:
+    """The birth day with each family name and each other word that tells patients apart.
+
+    A name without such a pair, or in a script without spaces, has one token with all its words.
+    """
+    tokens = set()
+    for group in _components(name):
+        plain = [word for part in group for word in part]
+        if len(plain) < 2 or _is_placeholder(plain):
+            continue
+        telling = set(plain) - _COMMON
+        if len(group[0]) == 1:
+            telling.add(group[0][0])
+        family = telling.intersection(next(filter(None, group)))
+        pairs = [{first, second} for first, second in product(family, telling) if first != second]
+        is_unspaced = re.search(f"[{_UNSPACED}]", plain[-1])
+        for words in [set(plain)] if is_unspaced or not pairs else pairs:
+            tokens.add(_token(day, words))
+    return tokens
+
+
+def _token(day: int, words: Collection[str]) -> bytes:
+    return f"{day} {' '.join(sorted(words))}".encode(errors="replace")
 
 
 def birth_day(birth_date: str) -> int | None:

@@ -48,6 +48,7 @@ from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.query.mixed_studies import patient_of
+from meshpacs.query.query import Query
 from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding.relabelling import Label
 from meshpacs.transcoding.worker_pool import Transcoder
@@ -227,10 +228,14 @@ class Gate:
             *(set(studies) if isinstance(studies, Sequence) else studies for studies in found)
         )
 
-    async def left_out(self, to: OtherMember | CopyHolder) -> Collection[str]:
+    async def left_out(self, to: OtherMember | CopyHolder, query: Query) -> Collection[str]:
         """The studies to omit from a member's search: withheld ones, and those it may not read."""
         withheld = await self.withheld(to)
-        return withheld if self._access is None else self._access.filter(to.node, withheld)
+        if self._access is None:
+            return withheld
+        if query.hidden is not None and query.hidden.own_studies:
+            return self._access.own_filter(to.node, withheld)
+        return self._access.filter(to.node, withheld)
 
     async def check_reader(
         self, to: Recipient, study_uid: str, *, or_part: bool = False

@@ -21,7 +21,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import ask_members
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.person import patient_id_in
-from meshpacs.node.search.finder import ask_everyone
+from meshpacs.node.search.finder import ask_for_own_studies
 from meshpacs.query.query import Query, QueryPurpose, Status
 
 AT_ONCE = 32
@@ -65,7 +65,7 @@ class CopySearch(Component):
                 query = Query(Level.STUDY, (key,), returns=(PATIENT_ID,))
                 if tag == STUDY_INSTANCE_UID:  # also where another owner lets nobody browse
                     query = replace(query, purpose=QueryPurpose.ADMIN)
-                rows, report = await ask_everyone(context, query)
+                rows, report = await ask_for_own_studies(context, query)
                 found.unheard |= {m.node for m in report.asked if m.status is not Status.ANSWERED}
                 for holder in rows.keys() - {context.node}:
                     for record in (row.record for row in rows[holder]):

@@ -53,24 +53,26 @@ class LostStudies(Component):
         """The archive and its transactions when it last had no lost study."""
 
     async def count(self, query: Query, asker: NodeId | None) -> int:
-        """Count the possible matches. Restricted studies count only locally, erased ones never.
+        return len(await self.find(query, asker))
+
+    async def find(self, query: Query, asker: NodeId | None) -> dict[str, Record]:
+        """The possible matches, by UID. Restricted studies count only locally, erased ones never.
 
         `asker` is None for this node's own queries.
         """
         archive = self._context.archive
         if self._none_at == (archive, archive.transactions) and not self._unkept():
-            return 0
+            return {}
         found = await self._context.executor.read(self._matching, query, asker)
         if asker is None:
-            return len(found)
+            return found
         by_patient: dict[str, list[str]] = {}
         for uid, record in found.items():
             by_patient.setdefault(first_text(record, attributes.PATIENT_ID), []).append(uid)
-        count = 0
         for patient, uids in by_patient.items():
-            if not await self._withholds(asker, uids, patient):
-                count += len(uids)
-        return count
+            if await self._withholds(asker, uids, patient):
+                found = {uid: record for uid, record in found.items() if uid not in uids}
+        return found
 
     def _matching(self, query: Query, asker: NodeId | None) -> dict[str, Record]:
         """The studies that match in all attributes that are still known."""

@@ -1,0 +1,203 @@
+"""`HiddenAnswers`: the side of a hidden search that every node runs (PROTOCOL 5.15).
+
+It keeps nothing of an exchange but its count, and the grant if the name has opened. So it is safe
+for a clinic that never chose to hide: no grant arises without the name, and withheld patients
+take no part.
+"""
+
+import hashlib
+from collections.abc import Awaitable, Callable, Sequence
+from datetime import UTC, date, datetime
+
+import trio
+
+from meshpacs.archive.index.reader_filter import IndexedPatient
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.members import QUERYING_ROLES
+from meshpacs.common.structs import Component, replace
+from meshpacs.dataset.attributes import Level, Record
+from meshpacs.mesh.protocol.codec import pack
+from meshpacs.mesh.protocol.messages import (
+    NameBoxes,
+    Noted,
+    OfferedPoints,
+    SeekPatients,
+    SoughtPatient,
+)
+from meshpacs.mesh.transport.link import Link
+from meshpacs.mesh.transport.stalls import receive_unless_stalled
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.hiding import hidden_queries, name_exchange
+from meshpacs.node.hiding.name_exchange import GROUPS, MAX_OFFERED_POINTS, PATIENTS_AT_ONCE, Offer
+from meshpacs.node.outgoing.gate import Gate, OtherMember
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.patient_naming import share_of_limit
+from meshpacs.node.study_state.lost_studies import LostStudies
+from meshpacs.query.naming import BIRTH_DATE, stored_tokens
+from meshpacs.query.query import Query, QueryRefused
+
+IDLE_S = 30.0
+"""Seconds to wait for the asker's next message."""
+
+PAUSE_S = 0.002
+"""The time that a member owes for each offered point, for each eight of its own points.
+
+That is several times the work, which was about 0.3 ms (measured).
+"""
+
+CREDIT_S = 30.0
+"""The time that a member may owe before its exchanges wait: that of several hundred patients."""
+
+THREADS = 2
+
+_NO_PATIENT = IndexedPatient(row=0, study_uid="", birth_day=0, name="", patient_id="")
+
+
+class HiddenAnswers(Component):
+    _context: NodeContext
+    _gate: Gate
+    _access: ReadAccess
+    _lost: LostStudies
+    _catch_up: Callable[[], Awaitable[None]]
+    """Catches up with the signed notes, so that no restriction is missed."""
+
+    def __post_init__(self) -> None:
+        self._threads = trio.CapacityLimiter(THREADS)
+        self._paid_s: dict[NodeId, float] = {}
+        """For each member, when the work that it has caused so far is paid for."""
+        self._context.requests.serve_opened(SeekPatients, self._serve)
+
+    # ------------------------------------------------------------ the query
+
+    def query_to_search(self, query: Query, asker: NodeId) -> Query:
+        """The true query for a partner. For a stranger, the outer one with its birth dates.
+
+        Raises:
+            QueryRefused: this node is listed as a partner, but cannot open the envelope.
+        """
+        context = self._context
+        if (hidden := query.hidden) is None:
+            return query
+        if context.node in hidden.partners:
+            link = context.stored_identity.identity.link
+            position = hidden.partners.index(context.node)
+            true_query = hidden_queries.open_envelope(
+                hidden.envelope, position, asker, public=link.public, private=link.private
+            )
+            if true_query is None:
+                raise QueryRefused("The envelope of the query cannot be opened.")
+            return true_query
+        keys = dict(query.keys)
+        if hidden.own_studies:
+            keys[BIRTH_DATE] = ()
+        elif days := self._granted_days(query, asker):
+            keys[BIRTH_DATE] = tuple(f"{date.fromordinal(day):%Y%m%d}" for day in days)
+        return replace(query, keys=tuple(sorted(keys.items())), named=None)
+
+    def _granted_days(self, query: Query, asker: NodeId) -> list[int]:
+        """The birth days in a query's groups for which its asker has a grant.
+
+        That includes earlier names, so a prior from before a marriage stays in the timeline.
+        """
+        groups = set(query.hidden.groups if query.hidden else ())
+        days = self._access.grants.birth_days(asker)
+        return sorted(day for day in days if day % GROUPS in groups)
+
+    async def count_lost(self, query: Query, asker: NodeId) -> int:
+        """The lost studies that may match a stranger's query, of patients whom it has named."""
+        if not self._granted_days(query, asker):
+            return 0
+        lost = await self._lost.find(query, asker)
+        patients = (_patient_of(uid, record) for uid, record in lost.items())
+        grants = self._access.grants
+        # Of some lost studies only the UID is known, so they may be anybody's.
+        return sum(not patient.name or grants.cover(asker, patient) for patient in patients)
+
+    # ------------------------------------------------------------ the exchange
+
+    async def _serve(self, link: Link) -> None:
+        member = self._context.roster.members().get(link.peer)
+        if member is None or member.role not in QUERYING_ROLES:
+            return
+        await self._catch_up()
+        while True:
+            message = await receive_unless_stalled(link, IDLE_S)
+            if not isinstance(message, SeekPatients):
+                raise PeerFault(f"A {type(message).__name__} came instead of a SeekPatients.")
+            await self._exchange(link, message.patients)
+
+    async def _exchange(self, link: Link, sought: Sequence[SoughtPatient]) -> None:
+        """Run steps 2 and 4. The answers are the same for a hit and a miss."""
+        context = self._context
+        asker = link.peer
+        if not 0 < len(sought) <= PATIENTS_AT_ONCE:
+            raise PeerFault("It has sought too many patients at once, or none.")
+        pair = name_exchange.pair_of(
+            context.stored_identity.mesh, asker=asker, stranger=context.node
+        )
+        share = share_of_limit(len({patient.group for patient in sought}))
+        offers = [await self._offer(pair, asker, patient, share) for patient in sought]
+        await link.send(OfferedPoints(tuple(offer.points if offer else b"" for offer in offers)))
+        message = await receive_unless_stalled(link, IDLE_S)
+        made = list(filter(None, offers))
+        if not isinstance(message, NameBoxes) or len(message.boxes) != len(made):
+            raise PeerFault("It has not sent a box for each sought patient.")
+        for offer, box in zip(made, message.boxes, strict=True):
+            patient = await trio.to_thread.run_sync(
+                name_exchange.unlock, pair, offer, box, limiter=self._threads
+            )
+            if patient is not None:
+                await self._access.grant_introduced(asker, patient)
+        await link.send(Noted())
+
+    async def _offer(
+        self, pair: name_exchange.Pair, asker: NodeId, sought: SoughtPatient, share: float
+    ) -> Offer | None:
+        """Step 2; None if the asker has reached its daily limit, or the group is too large."""
+        points = name_exchange.sought_points(sought)
+        # A miss counts too, or a member could try all birth dates. A repetition is free.
+        digest = hashlib.sha256(pack(sought)).hexdigest()[:32]
+        if not await self._access.count_sought(asker, sought.group, digest, share):
+            return None
+        tokens = await self._tokens(asker, sought.group)
+        steps = len(points) // name_exchange.SOUGHT_STEP
+        await self._pay(asker, steps * min(name_exchange.offered_count(tokens), MAX_OFFERED_POINTS))
+        if len(tokens) > MAX_OFFERED_POINTS:
+            return None
+        return await trio.to_thread.run_sync(
+            name_exchange.offer, pair, sought, tokens, limiter=self._threads
+        )
+
+    async def _pay(self, asker: NodeId, units: int) -> None:
+        """Bound the share of the processor that one member's exchanges take, even repeated ones."""
+        now_s = trio.current_time()
+        paid_s = max(self._paid_s.get(asker, now_s), now_s) + units * PAUSE_S
+        self._paid_s[asker] = paid_s
+        await trio.sleep_until(paid_s - CREDIT_S)
+
+    async def _tokens(self, asker: NodeId, group: int) -> set[bytes]:
+        """The tokens of this archive's patients in a group, unless withheld from the asker."""
+        context = self._context
+        withheld = await self._gate.withheld(OtherMember(asker))
+        lost = await self._lost.find(Query(Level.STUDY), asker)
+        today = datetime.fromtimestamp(context.clock.wall_s(), UTC).date()
+        days = name_exchange.days_of(group, today)
+
+        def read() -> set[bytes]:
+            patients = context.archive.indexed_patients((), days)
+            patients += (_patient_of(uid, record) for uid, record in lost.items())
+            return {
+                token
+                for patient in patients
+                if patient.birth_day in days
+                and patient.study_uid not in withheld
+                and not self._access.is_blocked(asker, patient.study_uid)
+                for token in stored_tokens(patient.name, patient.birth_day)
+            }
+
+        return await context.executor.read(read)
+
+
+def _patient_of(study_uid: str, record: Record) -> IndexedPatient:
+    return _NO_PATIENT._replace(study_uid=study_uid).described_by(record)

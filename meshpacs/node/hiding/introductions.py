@@ -1,0 +1,192 @@
+"""`Introductions`: runs the asker's exchanges of names with strangers (PROTOCOL 5.15).
+
+A patient is *introduced* to a stranger once an exchange about her has ended. The asker does not
+learn whether that stranger has her.
+"""
+
+import hashlib
+from collections.abc import Collection, Sequence
+from functools import partial
+
+import trio
+
+from meshpacs.common.cache import Cache, unchanging
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.structs import Component, Mutable, field
+from meshpacs.common.workers import UNTIL_WOKEN, Worker
+from meshpacs.mesh.protocol.messages import NameBoxes, Noted, OfferedPoints, SeekPatients
+from meshpacs.mesh.replication.copy_count import DAY_S
+from meshpacs.mesh.transport.link import Link
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.hiding import name_exchange
+from meshpacs.node.hiding.name_exchange import PATIENTS_AT_ONCE
+from meshpacs.query.query import NamedPatient, Status
+
+FRESH_S = 60.0
+"""Seconds for which an exchange serves searches. A stranger's first study shows that much later."""
+
+EXCHANGE_S = 30.0
+"""Seconds after which an exchange is given up. It goes on after its query has stopped waiting."""
+
+MAX_REMEMBERED = 20_000
+"""Exchanges that are remembered: those of a day's patients with ten strangers."""
+
+_FAILURES = {
+    NoAnswer.SILENT: Status.BUSY,
+    NoAnswer.UNSUPPORTED: Status.UNSUPPORTED,
+    NoAnswer.FAULTY: Status.FAILED,
+}
+
+
+class _Exchange(Mutable):
+    """The exchange with one stranger about some patients, on one link."""
+
+    stranger: NodeId
+    patients: Sequence[NamedPatient]
+    failure: Status | None = None
+    ended: trio.Event = field(default_factory=trio.Event)
+
+
+class Introductions(Component):
+    _context: NodeContext
+
+    def __post_init__(self) -> None:
+        self._secret = self._context.stored_identity.identity.secret_key(b"meshpacs/names/1")
+        self._ended_s = Cache[float](MAX_REMEMBERED, DAY_S, unchanging, trio.current_time)
+        """When each patient was last introduced to each stranger; see `_key`."""
+        self._running: list[_Exchange] = []
+        self._late: set[NodeId] = set()
+        """The strangers that a query has waited for in vain, until one of their exchanges ends."""
+        self.worker = Worker("introductions", trio.lowlevel.checkpoint, UNTIL_WOKEN)
+
+    async def introduce(
+        self,
+        patients: Sequence[NamedPatient],
+        strangers: Collection[NodeId],
+        *,
+        within_s: float,
+        max_age_s: float,
+    ) -> dict[NodeId, Status]:
+        """Introduce patients to strangers; return those that lack one, each with the reason.
+
+        An exchange of the last `max_age_s` counts. No member is dialled that is known to be silent,
+        and none is awaited that was late before.
+        """
+        failures: dict[NodeId, Status] = {}
+        exchanges: list[_Exchange] = []
+        for stranger in strangers:
+            lacking = self._not_introduced(stranger, patients, max_age_s)
+            if lacking and self._context.engine_driver.is_silent(stranger):
+                failures[stranger] = Status.BUSY
+            else:
+                exchanges += self._exchanges_about(stranger, lacking)
+        awaited = [exchange for exchange in exchanges if exchange.stranger not in self._late]
+        with trio.move_on_after(within_s):
+            for exchange in awaited:
+                await exchange.ended.wait()
+        for exchange in exchanges:
+            stranger = exchange.stranger
+            if not self._not_introduced(stranger, patients, max_age_s + within_s):
+                continue
+            failures.setdefault(stranger, exchange.failure or Status.BUSY)
+            is_short = len(exchange.patients) <= PATIENTS_AT_ONCE
+            if is_short and not exchange.ended.is_set():
+                self._late.add(stranger)
+        return failures
+
+    def introduce_soon(self, patients: Sequence[NamedPatient], stranger: NodeId) -> None:
+        """Begin an exchange for the next query, without waiting for it."""
+        self._exchanges_about(stranger, self._not_introduced(stranger, patients, FRESH_S))
+
+    def _not_introduced(
+        self, stranger: NodeId, patients: Sequence[NamedPatient], max_age_s: float
+    ) -> list[NamedPatient]:
+        oldest_s = trio.current_time() - max_age_s
+        times_s = (self._ended_s.get(self._key(stranger, patient)) for patient in patients)
+        return [
+            patient
+            for patient, at_s in zip(patients, times_s, strict=True)
+            if at_s is None or at_s < oldest_s
+        ]
+
+    def _key(self, stranger: NodeId, patient: NamedPatient) -> tuple[NodeId, int, bytes]:
+        """A stranger may forget a grant when it restarts, so its boot number is part of the key."""
+        text = f"{patient.birth_date}\n{patient.name}".encode(errors="replace")
+        digest = hashlib.blake2b(text, key=self._secret, digest_size=16).digest()
+        return stranger, self._context.connections.boots.get(stranger, 0), digest
+
+    def _exchanges_about(
+        self, stranger: NodeId, patients: Sequence[NamedPatient]
+    ) -> list[_Exchange]:
+        """Join the running exchanges about these patients, and begin one for the others.
+
+        An exchange of several messages is not joined, or a doctor would wait behind the worklist.
+        """
+        joined = [
+            exchange
+            for exchange in self._running
+            if exchange.stranger == stranger
+            and len(exchange.patients) <= PATIENTS_AT_ONCE
+            and not set(patients).isdisjoint(exchange.patients)
+        ]
+        under_way = {patient for exchange in joined for patient in exchange.patients}
+        others = [patient for patient in patients if patient not in under_way]
+        if not others:
+            return joined
+        begun = _Exchange(stranger, others)
+        if self.worker.is_running:
+            self._running.append(begun)
+            self.worker.start_soon(self._run, begun)
+        else:  # the node is starting or stopping
+            begun.ended.set()
+        return [*joined, begun]
+
+    async def _run(self, exchange: _Exchange) -> None:
+        stranger = exchange.stranger
+        try:
+            results = await ask_members(
+                self._context.connections,
+                [stranger],
+                partial(self._exchange_over, exchange),
+                EXCHANGE_S,
+                "names_unheard",
+            )
+            if (result := results[stranger]) is not None:
+                exchange.failure = _FAILURES[result]
+        finally:
+            self._running.remove(exchange)
+            exchange.ended.set()
+        if exchange.failure is not Status.BUSY:
+            self._late.discard(stranger)
+
+    async def _exchange_over(self, exchange: _Exchange, link: Link) -> None:
+        for at in range(0, len(exchange.patients), PATIENTS_AT_ONCE):
+            patients = exchange.patients[at : at + PATIENTS_AT_ONCE]
+            introduced = await self._exchange_once(patients, link)
+            if len(introduced) < len(patients):
+                exchange.failure = Status.REFUSED
+            for patient in introduced:
+                self._ended_s.add(self._key(link.peer, patient), trio.current_time(), 1)
+
+    async def _exchange_once(
+        self, patients: Sequence[NamedPatient], link: Link
+    ) -> list[NamedPatient]:
+        """Run steps 1 and 3; return the patients whom the stranger has not refused."""
+        context = self._context
+        pair = name_exchange.pair_of(
+            context.stored_identity.mesh, asker=context.node, stranger=link.peer
+        )
+        seek = partial(name_exchange.seek, self._secret, pair, now_s=context.clock.wall_s())
+        seekings = await trio.to_thread.run_sync(lambda: list(map(seek, patients)))
+        message = SeekPatients(tuple(seeking.sought for seeking in seekings))
+        answer = await request(link, message, OfferedPoints)
+        if len(answer.points) != len(seekings):
+            raise PeerFault("It has not offered points for each sought patient.")
+        offers = [offer for offer in zip(seekings, answer.points, strict=True) if offer[1]]
+        boxes = await trio.to_thread.run_sync(
+            lambda: tuple(name_exchange.lock(pair, seeking, points) for seeking, points in offers)
+        )
+        await request(link, NameBoxes(boxes), Noted)
+        return [seeking.patient for seeking, _ in offers]

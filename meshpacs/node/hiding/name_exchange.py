@@ -1,0 +1,220 @@
+"""Gives a member a patient's name only if it already has that patient (PROTOCOL 5.15). No I/O.
+
+This is Diffie-Hellman private set intersection (Meadows 1986; Huberman, Franklin and Hogg 1999),
+with the name as its payload. The sets consist of *tokens*: a birth date with two words of a name.
+P maps a token to a point of Curve25519, and products are X25519.
+
+    asker, with the scalar a                      stranger, with a fresh scalar b
+    1. `seek`: group, a·P(t) for its tokens  -->
+                                             <--  2. `offer`: Q = b·P(s) for its tokens of the group
+    3. `lock`: the name in a box, and its
+       key masked with a·Q for each Q        -->  4. `unlock`: b·a·P(t) unmasks the key if t = s
+
+Every hash includes the `pair`: the mesh, the asker and the stranger. Otherwise a member could
+return an asker's messages to it, or pass them to a third member, and get the name without a guess.
+
+Whoever only reads the messages can test no guess. A member that takes part can test one patient for
+each point that it sends, so the number of points is limited.
+"""
+
+import hashlib
+import hmac
+import secrets
+from collections.abc import Collection, Sequence
+from datetime import date
+from itertools import product
+from typing import NewType
+
+from nacl import bindings
+from nacl.exceptions import CryptoError
+from nacl.secret import SecretBox
+
+from meshpacs.common.errors import PeerFault
+from meshpacs.common.ids import MeshId, NodeId
+from meshpacs.common.structs import Frozen
+from meshpacs.dataset.ages import UNKNOWN_DATE
+from meshpacs.mesh.protocol.messages import NameBox, SoughtPatient
+from meshpacs.query.naming import asked_tokens, birth_day, is_whole
+from meshpacs.query.query import NamedPatient
+
+GROUPS = 1024
+"""The number of groups of birth dates. Each has about 45 dates since 1900, 2.8 years apart."""
+
+PERIOD_S = 15 * 24 * 3600
+"""Seconds for which an asker's message about one patient stays equal, so that it counts once."""
+
+PATIENTS_AT_ONCE = 16
+
+POINT_BYTES = KEY_BYTES = 32
+
+SOUGHT_STEP = 8
+OFFERED_STEP = 16
+BOX_STEP = 256
+"""Points and the contents of a box are padded to multiples of these, to hide their number."""
+
+MAX_SOUGHT_POINTS = 144
+"""A name has three groups of up to ten words: 45 pairs and the whole name for each, padded."""
+
+MAX_OFFERED_POINTS = 1024
+
+MAX_BOX_BYTES = 17 * BOX_STEP + SecretBox.NONCE_SIZE + SecretBox.MACBYTES
+"""The longest name of a query in UTF-8, with its birth date."""
+
+Pair = NewType("Pair", bytes)
+
+
+def pair_of(mesh: MeshId, *, asker: NodeId, stranger: NodeId) -> Pair:
+    """The parties of an exchange. The other one's id must be the one that the link has proved."""
+    return Pair(mesh + asker + stranger)
+
+
+def group_of(patient: NamedPatient) -> int:
+    return (birth_day(patient.birth_date) or 0) % GROUPS
+
+
+def days_of(group: int, today: date) -> range:
+    """The birth days of a group that can name a patient. They go a year beyond a wrong clock."""
+    first = UNKNOWN_DATE.toordinal() + 1
+    return range(first + (group - first) % GROUPS, today.toordinal() + 366, GROUPS)
+
+
+# ---------------------------------------------------------------- the asker
+
+
+class Seeking(Frozen):
+    """What the asker keeps from step 1 to step 3."""
+
+    patient: NamedPatient
+    scalar: bytes
+    sought: SoughtPatient
+    """The message of step 1."""
+
+
+def seek(secret: bytes, pair: Pair, patient: NamedPatient, now_s: int) -> Seeking:
+    """Step 1. `secret` is known only to the asker's node."""
+    tokens = asked_tokens(patient)
+    period = (now_s // PERIOD_S).to_bytes(8, "big")
+    scalar = hmac.digest(secret, pair + period + b"\0".join(tokens), "sha256")
+    # The padding follows from the scalar, or a repeated message would differ from the first.
+    for number in range(-len(tokens) % SOUGHT_STEP):
+        tokens.append(hmac.digest(scalar, bytes([number]), "sha256"))
+    points = sorted(_times(scalar, _point(pair, token)) for token in tokens)
+    return Seeking(patient, scalar, SoughtPatient(group_of(patient), b"".join(points)))
+
+
+def lock(pair: Pair, seeking: Seeking, offered: bytes) -> NameBox:
+    """Step 3: put the patient into a box, and mask its key for each offered point.
+
+    Raises:
+        PeerFault: the points are too many, or one is invalid.
+    """
+    key = secrets.token_bytes(KEY_BYTES)
+    masked_keys = [
+        _masked(pair, key, _times(seeking.scalar, point))
+        for point in _split(offered, OFFERED_STEP, MAX_OFFERED_POINTS)
+    ]
+    patient = seeking.patient
+    content = f"{patient.birth_date}\n{patient.name}".encode(errors="replace")
+    padded = content + bytes(-len(content) % BOX_STEP)
+    return NameBox(b"".join(masked_keys), bytes(SecretBox(key).encrypt(padded)))
+
+
+# ---------------------------------------------------------------- the stranger
+
+
+class Offer(Frozen):
+    """What the stranger keeps from step 2 to step 4."""
+
+    points: bytes
+    """The message of step 2."""
+    tokens: Sequence[bytes]
+    """The token of each of these points."""
+    shared: Sequence[bytes]
+    """Its scalar times each of the asker's points."""
+
+
+def sought_points(sought: SoughtPatient) -> list[bytes]:
+    """The points of step 1.
+
+    Raises:
+        PeerFault: there is no such group, or the points are too many.
+    """
+    if sought.group >= GROUPS:
+        raise PeerFault("It has sought a patient in a group that does not exist.")
+    return _split(sought.points, SOUGHT_STEP, MAX_SOUGHT_POINTS)
+
+
+def offered_count(tokens: Collection[bytes]) -> int:
+    """The number of points for these tokens. Even none are padded, to look like a few."""
+    return max(OFFERED_STEP, len(tokens) + -len(tokens) % OFFERED_STEP)
+
+
+def offer(pair: Pair, sought: SoughtPatient, tokens: Collection[bytes]) -> Offer:
+    """Step 2, with at most `MAX_OFFERED_POINTS` tokens of the sought group.
+
+    Raises:
+        PeerFault: the asker's points are too many, or one is invalid.
+    """
+    scalar = secrets.token_bytes(KEY_BYTES)
+    shared = [_times(scalar, point) for point in sought_points(sought)]
+    padding = [secrets.token_bytes(KEY_BYTES) for _ in range(offered_count(tokens) - len(tokens))]
+    # Sorted by point, so that the order says nothing about the tokens.
+    blinded = sorted((_times(scalar, _point(pair, token)), token) for token in (*tokens, *padding))
+    return Offer(
+        points=b"".join(point for point, _ in blinded),
+        tokens=[token for _, token in blinded],
+        shared=shared,
+    )
+
+
+def unlock(pair: Pair, offered: Offer, box: NameBox) -> NamedPatient | None:
+    """Step 4: the patient in the box, if one of the offered tokens is hers.
+
+    Raises:
+        PeerFault: the box is too large, or does not have a key for each offered point.
+    """
+    if len(box.keys) != len(offered.points) or len(box.box) > MAX_BOX_BYTES:
+        raise PeerFault("The box with a name has the wrong size.")
+    masked_keys = _split(box.keys, OFFERED_STEP, MAX_OFFERED_POINTS)
+    of_tokens = zip(offered.tokens, masked_keys, strict=True)
+    for (token, masked_key), shared in product(of_tokens, offered.shared):
+        try:
+            content = SecretBox(_masked(pair, masked_key, shared)).decrypt(box.box)
+        except CryptoError:
+            continue
+        birth_date, _, name = content.rstrip(b"\0").decode(errors="replace").partition("\n")
+        patient = NamedPatient(name, birth_date)
+        # Otherwise a member could test for one patient, and be audited for another.
+        if is_whole(patient) and token in asked_tokens(patient):
+            return patient
+    return None
+
+
+# ---------------------------------------------------------------- the primitives
+
+
+def _point(pair: Pair, token: bytes) -> bytes:
+    """P(token), by Elligator 2. Nobody knows its discrete logarithm."""
+    uniform = hashlib.sha256(b"meshpacs/name/1\0" + pair + token).digest()
+    edwards = bindings.crypto_core_ed25519_from_uniform(uniform)
+    return bindings.crypto_sign_ed25519_pk_to_curve25519(edwards)
+
+
+def _times(scalar: bytes, point: bytes) -> bytes:
+    try:
+        return bindings.crypto_scalarmult(scalar, point)
+    except CryptoError as error:  # libsodium refuses points of small order
+        raise PeerFault("It has sent an invalid point.") from error
+
+
+def _masked(pair: Pair, key: bytes, shared: bytes) -> bytes:
+    """Mask a key with a shared point, or unmask it."""
+    mask = hashlib.sha256(b"meshpacs/name-key/1\0" + pair + shared).digest()
+    return (int.from_bytes(key) ^ int.from_bytes(mask)).to_bytes(KEY_BYTES)
+
+
+def _split(data: bytes, step: int, limit: int) -> list[bytes]:
+    """The points or keys in a message. There must be a multiple of `step`, and at most `limit`."""
+    if len(data) % (step * POINT_BYTES) or not 0 < len(data) <= limit * POINT_BYTES:
+        raise PeerFault("It has sent a wrong number of points.")
+    return [data[at : at + POINT_BYTES] for at in range(0, len(data), POINT_BYTES)]
