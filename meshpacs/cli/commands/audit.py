@@ -79,6 +79,10 @@ NO_ACCESSES = {
     ),
     "unsupported": "cannot answer this, because it runs an older version.",
     "no answer": "did not answer.",
+    "not asked": (
+        "was not asked: readers.hide_patients keeps the Patient ID from it, and no study of this "
+        "patient is known. If you know a study's UID, use --study."
+    ),
 }
 """Explanations of why a clinic has returned no audit entries."""
 

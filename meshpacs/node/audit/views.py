@@ -36,6 +36,8 @@ class AccessState(StrEnum):
     UNSUPPORTED = "unsupported"
     """The clinic's release does not support the request."""
     SILENT = "no answer"
+    NOT_ASKED = "not asked"
+    """Patients are hidden from the clinic, and no study of this patient is known."""
 
 
 class AccessClinicView(Frozen):

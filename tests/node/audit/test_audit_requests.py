@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshpacs.cli.commands.audit import NO_ACCESSES
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.patient_id import PatientId
@@ -118,3 +119,30 @@ async def test_no_clinic_is_asked_about_a_number_without_issuer_and_studies():
 
     with pytest.raises(LocalFault, match="differently"):
         await _studies_of(PatientsDuringCorrection(), PatientId("4711", ""))
+
+
+async def test_a_stranger_gets_only_uids_and_is_not_asked_without_one(tmp_path):
+    hiding = {"readers_hide_patients": True, "readers_browse": (), "copies_members": ("Sued",)}
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder(issuer="NORTH", **hiding)
+        partner = await mesh.member("Sued", north, access_share=("*",))
+        stranger = await mesh.member("West", north, access_share=("*",))
+
+        async def requests_at(node):
+            entries = await node.service.audit.who("", "")
+            return [(e.patient_id, e.study_uid) for e in entries if e.event == "Audit Log Used"]
+
+        found = await _ask(north, patient="7")
+        states = {clinic.name: clinic.state for clinic in found.clinics}
+        assert states == {"Sued": AccessState.ANSWERED, "West": AccessState.NOT_ASKED}
+        assert await requests_at(stranger) == []
+
+        await north.take_in(tmp_path / "files", {"a.dcm": study(1)})
+        found = await _ask(north, patient="7")
+        assert {clinic.state for clinic in found.clinics} == {AccessState.ANSWERED}
+        assert await requests_at(stranger) == [("", UID)]
+        assert await requests_at(partner) == [("7", ""), ("7", UID)]
+
+
+def test_the_command_explains_each_state_of_a_clinic():
+    assert {*NO_ACCESSES, AccessState.ANSWERED} == {*AccessState}
