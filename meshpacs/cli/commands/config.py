@@ -1,5 +1,6 @@
 """`meshpacs config`: checks and changes the configuration file, also without a running node."""
 
+from contextlib import suppress
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -12,11 +13,13 @@ from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import say_reading
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
+from meshpacs.common.members import Member, Role
 from meshpacs.node.core.home import Home
 from meshpacs.typed.lists import write_list
 
 if TYPE_CHECKING:
-    from meshpacs.node.core.config import Value
+    from meshpacs.node.core.config import Config, Value
 
 COMMANDS = {"Node": {"config": "Check or change the settings."}}
 
@@ -78,12 +81,11 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
     from meshpacs.admin_client.transport import Client, NodeNotRunning
     from meshpacs.cli.commands.up_down import restart_node
     from meshpacs.node.core.config_change import change_settings
-    from meshpacs.web.listeners import prepare_listeners
 
     values = _values(settings, home)
-    changed = change_settings(
-        home.config, values, partial(prepare_listeners, home), may_set_policy=True
-    )
+    members = _members(home) if _turns_hiding_on(values, home) else []
+    prepare = partial(_prepare, home, members)
+    changed = change_settings(home.config, values, prepare, may_set_policy=True)
     try:
         waiting = Client(home).post("/v1/config/reload")["waits_for_restart"]
     except NodeNotRunning:
@@ -99,6 +101,24 @@ def set_(settings: tuple[str, ...], *, restart: bool, home: Home) -> Output:
         yield f"Takes effect after `meshpacs restart`: {', '.join(waiting)}."
 
 
+def _turns_hiding_on(values: dict[str, "Value"], home: Home) -> bool:
+    from meshpacs.node.core.config_file import load_config
+
+    if values.get("readers.hide_patients") is not True or not home.has_node:
+        return False
+    with suppress(LocalFault):  # the change may correct the mistake
+        return not load_config(home.config).readers_hide_patients
+    return True
+
+
+def _prepare(home: Home, members: list[Member], changed: "Config") -> None:
+    from meshpacs.node.core.older_partners import refuse_older_partners
+    from meshpacs.web.listeners import prepare_listeners
+
+    refuse_older_partners(changed, members)
+    prepare_listeners(home, changed)
+
+
 def _values(settings: tuple[str, ...], home: Home) -> dict[str, "Value"]:
     from meshpacs.node.core.config import SETTINGS
     from meshpacs.node.core.config_change import typed_value
@@ -109,9 +129,9 @@ def _values(settings: tuple[str, ...], home: Home) -> dict[str, "Value"]:
         if not equals:
             raise LocalFault(f"{setting!r} has no value.", "Write KEY=VALUE, without spaces.")
         kind = next((setting.kind for setting in SETTINGS.values() if setting.key == key), None)
-        members = _member_names(home) if kind == "members" and set(text) & {*",;"} else ()
+        members = _members(home) if kind == "members" and set(text) & {*",;"} else []
         before = values.get(key)
-        value = typed_value(key, text, members)
+        value = typed_value(key, text, [member.name for member in members])
         if value and (isinstance(value, tuple) or kind == "time"):
             say_reading(key, text, value if isinstance(value, tuple) else str(value))
         elif isinstance(value, float) and "," in text:
@@ -122,12 +142,21 @@ def _values(settings: tuple[str, ...], home: Home) -> dict[str, "Value"]:
     return values
 
 
-def _member_names(home: Home) -> list[str]:
+def _members(home: Home) -> list[Member]:
     from meshpacs.admin_client.transport import Client, NodeNotRunning
     from meshpacs.node.core.init_join import read_stored_identity
 
     try:
-        return [peer["name"] for peer in Client(home).get("/v1/peers")["peers"]]
+        peers = Client(home).get("/v1/peers")["peers"]
     except NodeNotRunning:
         with home.lock():
-            return [member.name for member in read_stored_identity(home).roster.members().values()]
+            return [*read_stored_identity(home).roster.members().values()]
+    return [
+        Member(
+            NodeId(bytes.fromhex(peer["node"])),
+            peer["name"],
+            Role(peer["role"]),
+            version=peer["version"],
+        )
+        for peer in peers
+    ]

@@ -46,6 +46,7 @@ from meshpacs.node.core.config_file import (
 )
 from meshpacs.node.core.holder_choice import possible_holders, read_holders
 from meshpacs.node.core.home import Home
+from meshpacs.node.core.older_partners import refuse_older_partners
 from meshpacs.node.core.own_addresses import local_port
 from meshpacs.transcoding.patient_issuer import plain_issuer
 
@@ -63,8 +64,8 @@ SEARCH_S = 4.0
 JOIN_S = 60.0
 """Seconds that joining may take: enough for a large roster over a slow connection."""
 
-ESSENTIAL = frozenset({"name", "readers_browse", "copies_members"})
-"""Settings without which no node is created: it would not start, or would disclose studies."""
+ESSENTIAL = frozenset({"name", "readers_browse", "readers_hide_patients", "copies_members"})
+"""Settings without which no node is created: it would not start, or would disclose patients."""
 
 RELAY_SETTINGS = {"relay_connections": 128, "relay_limits": ("unlimited",)}
 """The settings of a new node of the role relay. The defaults suit a clinic that helps out."""
@@ -478,7 +479,7 @@ async def join(
 
     Raises:
         LocalFault: the home is in use or has a node, the invite is invalid or has expired, or the
-            holders are unknown or too few.
+            holders are unknown, too few, or too old for hidden patients.
         Unavailable: no member could be reached, or it refused; the error says why.
         PeerFault: the node that answered does not belong to the invite's mesh.
     """
@@ -494,8 +495,8 @@ async def join(
         config, unwritten = _update_prepared(home, _with_issuer(home, config, identity.node))
         joined, through = await _ask_for_admission(invite, identity, config)
         roster = joined.roster
+        config = _with_partners(config, holders, roster, identity.node)
         if holders:
-            config = _with_holders(config, holders, possible_holders(roster, identity.node))
             _update_prepared(home, config)
         everything = roster.everything()
         records = with_kinds(everything.entries, everything.admissions, everything.records)
@@ -527,12 +528,17 @@ def read_unexpired_invite(invite_text: str) -> Invite:
     return invite
 
 
-def _with_holders(config: Config, typed: Sequence[str], clinics: Mapping[NodeId, str]) -> Config:
+def _with_partners(config: Config, typed: Sequence[str], roster: Roster, own: NodeId) -> Config:
+    """The settings with the `typed` holders, if any, and checked against the members."""
     try:
-        return replace(config, copies_members=read_holders(typed, clinics, config.copies_least))
+        if typed:
+            holders = read_holders(typed, possible_holders(roster, own), config.copies_least)
+            config = replace(config, copies_members=holders)
+        refuse_older_partners(config, roster.members().values())
     except LocalFault as error:
         again = phrase("Then repeat the command: the same invite still works for this home.")
         raise LocalFault(error.what, joined(error.mend, again)) from error
+    return config
 
 
 async def _ask_for_admission(

@@ -1,0 +1,74 @@
+"""`health` says if nothing is hidden, and which studies are not found while patients are."""
+
+import pytest
+import trio
+
+from tests.node.older_members import announce_release
+from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
+
+UID = "1.2.826.0.1.1"
+HIDING = {"readers.hide_patients": True, "readers.browse": (), "copies.members": ("Sued",)}
+
+
+async def findings(node):
+    """The problems and the notes about hiding."""
+    report = await node.service.health.report()
+    return [
+        [problem.what for problem in listed if "hidden" in problem.what]
+        for listed in (report.troubles, report.notes)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("key", "reason"), [("readers.browse", "may browse"), ("copies.members", "may keep copies")]
+)
+async def test_a_list_that_allows_all_members_hides_nothing(tmp_path, key, reason):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        await mesh.member("Sued", nord)
+        assert await findings(nord) == [[], []]
+        await nord.service.change_settings(HIDING)
+        assert await findings(nord) == [[], []]
+        await nord.service.change_settings({key: ("*",)})
+        (problem,), notes = await findings(nord)
+        assert problem.endswith(f"nothing is hidden, because every member {reason}.")
+        assert notes == []
+
+
+async def test_an_older_partner_is_a_problem_and_an_older_stranger_a_note(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        others = [await mesh.member(name, nord) for name in ("Sued", "West")]
+        await nord.service.change_settings(HIDING)
+        for other in others:
+            await announce_release(monkeypatch, other, "0.8.0", to=nord)
+        (problem,), (note,) = await findings(nord)
+        assert (problem[:4], "this clinic's own studies" in problem) == ("Sued", True)
+        assert (note[:4], "its priors are not found" in note) == ("West", True)
+        await nord.service.change_settings({"readers.hide_patients": False})
+        assert await findings(nord) == [[], []]
+
+
+@pytest.mark.expensive
+async def test_a_former_holder_is_named_only_while_it_has_the_only_copy(tmp_path):
+    copying = {"copies_least": 2, "copies_space_gib": 1}
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder(**copying)
+        sued = await mesh.member("Sued", nord, **copying)
+        await nord.service.change_settings(HIDING)
+        await nord.take_in(tmp_path / "files", {"a.dcm": study(1)})
+        await until(lambda: sued.context.archive.manifests(UID), 3600)
+        store = nord.service.copies.store
+        while await store.execute("SELECT count(*) FROM studies WHERE good = 2") != [(1,)]:
+            await trio.sleep(1)
+
+        await nord.service.change_settings({"copies.members": ()})
+        assert await findings(nord) == [[], []], "the study is here, too"
+        await nord.service.deletion.delete(UID, even_if_last=True, confirmed=True)
+        await trio.sleep(5)
+        (problem,), _ = await findings(nord)
+        assert problem.startswith("The former holder Sued has studies")
+        assert "present holder: 1." in problem
+        await nord.service.change_settings({"copies.members": ("Sued",)})
+        assert await findings(nord) == [[], []]
