@@ -7,11 +7,12 @@ take no part.
 
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
-from datetime import UTC, date, datetime
+from datetime import date
 
 import trio
 
 from meshpacs.archive.index.reader_filter import IndexedPatient
+from meshpacs.common.cache import Cache, unchanging
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.members import QUERYING_ROLES
@@ -29,13 +30,20 @@ from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.stalls import receive_unless_stalled
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.hiding import hidden_queries, name_exchange
-from meshpacs.node.hiding.name_exchange import GROUPS, MAX_OFFERED_POINTS, PATIENTS_AT_ONCE, Offer
+from meshpacs.node.hiding.name_exchange import (
+    GROUPS,
+    MAX_OFFERED_POINTS,
+    OFFERED_STEP,
+    PATIENTS_AT_ONCE,
+    Offer,
+)
 from meshpacs.node.outgoing.gate import Gate, OtherMember
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.node.readers.patient_naming import share_of_limit
 from meshpacs.node.study_state.lost_studies import LostStudies
 from meshpacs.query.naming import BIRTH_DATE, stored_tokens
-from meshpacs.query.query import Query, QueryRefused
+from meshpacs.query.query import NamedPatient, Query, QueryRefused
 
 IDLE_S = 30.0
 """Seconds to wait for the asker's next message."""
@@ -48,6 +56,11 @@ That is several times the work, which was about 0.3 ms (measured).
 
 CREDIT_S = 30.0
 """The time that a member may owe before its exchanges wait: that of several hundred patients."""
+
+CREDIT_FOR_ONE_S = 2 * CREDIT_S
+"""The same for an exchange about one patient, so that no doctor waits behind a worklist."""
+
+MAX_OPENED = 100_000
 
 THREADS = 2
 
@@ -66,6 +79,8 @@ class HiddenAnswers(Component):
         self._threads = trio.CapacityLimiter(THREADS)
         self._paid_s: dict[NodeId, float] = {}
         """For each member, when the work that it has caused so far is paid for."""
+        self._opened = Cache[bool](MAX_OPENED, GRANT_S, unchanging)
+        """The counted messages that have led to a grant, by asker and digest."""
         self._context.requests.serve_opened(SeekPatients, self._serve)
 
     # ------------------------------------------------------------ the query
@@ -101,8 +116,7 @@ class HiddenAnswers(Component):
         That includes earlier names, so a prior from before a marriage stays in the timeline.
         """
         groups = set(query.hidden.groups if query.hidden else ())
-        days = self._access.grants.birth_days(asker)
-        return sorted(day for day in days if day % GROUPS in groups)
+        return sorted(self._access.grants.birth_days(asker, lambda day: day % GROUPS in groups))
 
     async def count_lost(self, query: Query, asker: NodeId) -> int:
         """The lost studies that may match a stranger's query, of patients whom it has named."""
@@ -140,16 +154,23 @@ class HiddenAnswers(Component):
         offers = [await self._offer(pair, asker, patient, share) for patient in sought]
         await link.send(OfferedPoints(tuple(offer.points if offer else b"" for offer in offers)))
         message = await receive_unless_stalled(link, IDLE_S)
-        made = list(filter(None, offers))
+        made = [(one, offer) for one, offer in zip(sought, offers, strict=True) if offer]
         if not isinstance(message, NameBoxes) or len(message.boxes) != len(made):
             raise PeerFault("It has not sent a box for each sought patient.")
-        for offer, box in zip(made, message.boxes, strict=True):
+        for (one, offer), box in zip(made, message.boxes, strict=True):
             patient = await trio.to_thread.run_sync(
                 name_exchange.unlock, pair, offer, box, limiter=self._threads
             )
             if patient is not None:
-                await self._access.grant_introduced(asker, patient)
+                await self._grant(asker, one, patient)
         await link.send(Noted())
+
+    async def _grant(self, asker: NodeId, sought: SoughtPatient, patient: NamedPatient) -> None:
+        """A counted message pays for one grant, or its free repetitions could open many."""
+        key = asker, _digest(sought)
+        is_counted = self._opened.get(key) is None
+        self._opened.add(key, value=True, weight=1)
+        await self._access.grant_introduced(asker, patient, is_counted=is_counted)
 
     async def _offer(
         self, pair: name_exchange.Pair, asker: NodeId, sought: SoughtPatient, share: float
@@ -157,32 +178,33 @@ class HiddenAnswers(Component):
         """Step 2; None if the asker has reached its daily limit, or the group is too large."""
         points = name_exchange.sought_points(sought)
         # A miss counts too, or a member could try all birth dates. A repetition is free.
-        digest = hashlib.sha256(pack(sought)).hexdigest()[:32]
-        if not await self._access.count_sought(asker, sought.group, digest, share):
+        if not await self._access.count_sought(asker, sought.group, _digest(sought), share):
             return None
-        tokens = await self._tokens(asker, sought.group)
+        credit_s = CREDIT_S if share < 1 else CREDIT_FOR_ONE_S
         steps = len(points) // name_exchange.SOUGHT_STEP
-        await self._pay(asker, steps * min(name_exchange.offered_count(tokens), MAX_OFFERED_POINTS))
+        await self._pay(asker, steps * OFFERED_STEP, credit_s)  # before the index is read
+        tokens = await self._tokens(asker, sought.group)
         if len(tokens) > MAX_OFFERED_POINTS:
             return None
+        further = name_exchange.offered_count(tokens) - OFFERED_STEP
+        await self._pay(asker, steps * further, credit_s)
         return await trio.to_thread.run_sync(
             name_exchange.offer, pair, sought, tokens, limiter=self._threads
         )
 
-    async def _pay(self, asker: NodeId, units: int) -> None:
+    async def _pay(self, asker: NodeId, units: int, credit_s: float) -> None:
         """Bound the share of the processor that one member's exchanges take, even repeated ones."""
         now_s = trio.current_time()
         paid_s = max(self._paid_s.get(asker, now_s), now_s) + units * PAUSE_S
         self._paid_s[asker] = paid_s
-        await trio.sleep_until(paid_s - CREDIT_S)
+        await trio.sleep_until(paid_s - credit_s)
 
     async def _tokens(self, asker: NodeId, group: int) -> set[bytes]:
         """The tokens of this archive's patients in a group, unless withheld from the asker."""
         context = self._context
         withheld = await self._gate.withheld(OtherMember(asker))
         lost = await self._lost.find(Query(Level.STUDY), asker)
-        today = datetime.fromtimestamp(context.clock.wall_s(), UTC).date()
-        days = name_exchange.days_of(group, today)
+        days = name_exchange.days_of(group)
 
         def read() -> set[bytes]:
             patients = context.archive.indexed_patients((), days)
@@ -197,6 +219,10 @@ class HiddenAnswers(Component):
             }
 
         return await context.executor.read(read)
+
+
+def _digest(sought: SoughtPatient) -> str:
+    return hashlib.sha256(pack(sought)).hexdigest()[:32]
 
 
 def _patient_of(study_uid: str, record: Record) -> IndexedPatient:

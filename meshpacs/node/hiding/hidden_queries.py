@@ -40,6 +40,9 @@ DESCRIBING_KEYS = frozenset(map(tag_of, _DESCRIBING_KEYWORDS.split()))
 SECRET_COLUMNS = ("patient", "accession")
 """The orders in which a position has a patient's name or an accession number."""
 
+DESCRIBING_COLUMNS = ("description", "referrer")
+"""The orders in which a position has the value of one of the `DESCRIBING_KEYS`."""
+
 NOBODY = ("00010102",)
 """A birth date that nobody has, so that older releases find nothing. A stranger replaces it."""
 
@@ -59,7 +62,11 @@ def _is_about_patients(query: Query) -> bool:
 
 def _has_secret_position(query: Query) -> bool:
     order = query.order
-    return order is not None and order.after is not None and order.column in SECRET_COLUMNS
+    if order is None or order.after is None:
+        return False
+    if order.column in DESCRIBING_COLUMNS:
+        return _is_about_patients(query)
+    return order.column in SECRET_COLUMNS
 
 
 def secret_part(query: Query) -> Query:

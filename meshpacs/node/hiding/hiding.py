@@ -19,7 +19,7 @@ from meshpacs.mesh.replication.copy_count import DAY_S
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.hiding import hidden_queries
 from meshpacs.node.hiding.introductions import FRESH_S, Introductions
-from meshpacs.node.hiding.name_exchange import group_of
+from meshpacs.node.hiding.name_exchange import can_be_offered, group_of
 from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.query.naming import exact_values
 from meshpacs.query.query import Hidden, NamedPatient, Query, Status
@@ -55,6 +55,12 @@ class Hiding(Component):
         patients = hidden_queries.named_patients(true_query)
         members = context.roster.members()
         answering = {node for node in strangers if members[node].answers}
+        # Chosen before any wait, or a member that joins meanwhile would pass for a partner.
+        partners = sorted(
+            node
+            for node in context.other_archives()
+            if node not in strangers and members[node].answers_hidden_queries
+        )
         failures = dict.fromkeys(self._unable(true_query, answering), Status.UNSUPPORTED)
         # A stranger that had the patient a day ago still has the grant that opens a known study.
         is_by_uid = bool(exact_values(true_query, STUDY_INSTANCE_UID))
@@ -64,13 +70,13 @@ class Hiding(Component):
             within_s=EXCHANGE_SHARE * budget_us / SECOND,
             max_age_s=DAY_S if is_by_uid else FRESH_S,
         )
-        partners = sorted(node for node in context.other_archives() if node not in strangers)
         hidden = await self._hidden_part(pending, patients, partners)
         pending.hidden = HiddenQuery(
             outer=replace(hidden_queries.outer_query(true_query), hidden=hidden),
             partners=frozenset((context.node, *hidden.partners)),
             matches=hidden_queries.row_matcher(true_query),
             failures=failures,
+            members=frozenset(members),
         )
         used_us = round((trio.current_time() - began_s) * SECOND)
         yield max(budget_us - used_us, round(budget_us * (1 - EXCHANGE_SHARE)))
@@ -86,9 +92,10 @@ class Hiding(Component):
             for node in self._context.other_archives()
             if not members[node].answers_hidden_queries
         }
-        is_named = bool(hidden_queries.named_patients(query))
-        unable = older if is_named or hidden_queries.selects_by_secret(query) else set()
-        return unable if hidden_queries.can_match_rows(query) else unable | strangers
+        patients = hidden_queries.named_patients(query)
+        unable = older if patients or hidden_queries.selects_by_secret(query) else set()
+        can_find = hidden_queries.can_match_rows(query) and all(map(can_be_offered, patients))
+        return unable if can_find else unable | strangers
 
     async def _hidden_part(
         self, pending: PendingQuery, patients: Sequence[NamedPatient], partners: Sequence[NodeId]
@@ -101,12 +108,7 @@ class Hiding(Component):
         if hidden_queries.selects_by_secret(query) and query.text is None and not is_for_own:
             meant = await self._naming.granted_matches(hidden_queries.secret_part(query))
             groups = {group_of(patient) for patient in (*patients, *meant)}
-        members = context.roster.members()
-        keys = {
-            node: keys.link
-            for node in partners
-            if members[node].answers_hidden_queries and (keys := context.roster.keys(node))
-        }
+        keys = {node: keys.link for node in partners if (keys := context.roster.keys(node))}
         content = hidden_queries.envelope_content(context.node, query)
         return Hidden(
             groups=tuple(sorted(groups)),

@@ -57,8 +57,11 @@ class Introductions(Component):
         self._ended_s = Cache[float](MAX_REMEMBERED, DAY_S, unchanging, trio.current_time)
         """When each patient was last introduced to each stranger; see `_key`."""
         self._running: list[_Exchange] = []
-        self._late: set[NodeId] = set()
-        """The strangers that a query has waited for in vain, until one of their exchanges ends."""
+        self._late: dict[NodeId, int] = {}
+        """The boot number of each stranger that a query has waited for in vain.
+
+        It is not awaited again until one of its exchanges ends, or it restarts.
+        """
         self.worker = Worker("introductions", trio.lowlevel.checkpoint, UNTIL_WOKEN)
 
     async def introduce(
@@ -82,7 +85,8 @@ class Introductions(Component):
                 failures[stranger] = Status.BUSY
             else:
                 exchanges += self._exchanges_about(stranger, lacking)
-        awaited = [exchange for exchange in exchanges if exchange.stranger not in self._late]
+        late = {node for node, boot in self._late.items() if boot == self._boot(node)}
+        awaited = [exchange for exchange in exchanges if exchange.stranger not in late]
         with trio.move_on_after(within_s):
             for exchange in awaited:
                 await exchange.ended.wait()
@@ -93,7 +97,7 @@ class Introductions(Component):
             failures.setdefault(stranger, exchange.failure or Status.BUSY)
             is_short = len(exchange.patients) <= PATIENTS_AT_ONCE
             if is_short and not exchange.ended.is_set():
-                self._late.add(stranger)
+                self._late[stranger] = self._boot(stranger)
         return failures
 
     def introduce_soon(self, patients: Sequence[NamedPatient], stranger: NodeId) -> None:
@@ -115,7 +119,10 @@ class Introductions(Component):
         """A stranger may forget a grant when it restarts, so its boot number is part of the key."""
         text = f"{patient.birth_date}\n{patient.name}".encode(errors="replace")
         digest = hashlib.blake2b(text, key=self._secret, digest_size=16).digest()
-        return stranger, self._context.connections.boots.get(stranger, 0), digest
+        return stranger, self._boot(stranger), digest
+
+    def _boot(self, stranger: NodeId) -> int:
+        return self._context.connections.boots.get(stranger, 0)
 
     def _exchanges_about(
         self, stranger: NodeId, patients: Sequence[NamedPatient]
@@ -159,7 +166,7 @@ class Introductions(Component):
             self._running.remove(exchange)
             exchange.ended.set()
         if exchange.failure is not Status.BUSY:
-            self._late.discard(stranger)
+            self._late.pop(stranger, None)
 
     async def _exchange_over(self, exchange: _Exchange, link: Link) -> None:
         for at in range(0, len(exchange.patients), PATIENTS_AT_ONCE):

@@ -40,6 +40,9 @@ from meshpacs.query.query import NamedPatient
 GROUPS = 1024
 """The number of groups of birth dates. Each has about 45 dates since 1900, 2.8 years apart."""
 
+LAST_BIRTH_DAY = date(2099, 12, 31).toordinal()
+"""Birth dates in the future occur where a system has misread a two-digit year."""
+
 PERIOD_S = 15 * 24 * 3600
 """Seconds for which an asker's message about one patient stays equal, so that it counts once."""
 
@@ -72,10 +75,15 @@ def group_of(patient: NamedPatient) -> int:
     return (birth_day(patient.birth_date) or 0) % GROUPS
 
 
-def days_of(group: int, today: date) -> range:
-    """The birth days of a group that can name a patient. They go a year beyond a wrong clock."""
+def can_be_offered(patient: NamedPatient) -> bool:
+    """Whether a patient's birth day is among the `days_of` her group."""
+    return (birth_day(patient.birth_date) or 0) <= LAST_BIRTH_DAY
+
+
+def days_of(group: int) -> range:
+    """The birth days of a group for which a stranger offers tokens."""
     first = UNKNOWN_DATE.toordinal() + 1
-    return range(first + (group - first) % GROUPS, today.toordinal() + 366, GROUPS)
+    return range(first + (group - first) % GROUPS, LAST_BIRTH_DAY + 1, GROUPS)
 
 
 # ---------------------------------------------------------------- the asker
