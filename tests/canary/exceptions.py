@@ -104,6 +104,13 @@ THIRD_PRACTICE_LEARNS = {
 These lines have no clinic.
 """
 
+STRANGER_LEARNS = {
+    what: patterns
+    for what, patterns in THIRD_PRACTICE_LEARNS.items()
+    if all(" note " in each or each.endswith("DeclareEmergency") for each in patterns)
+}
+"""What it still learns from practices with `readers.hide_patients`: notes and emergency access."""
+
 NOT_PLANTED = {
     "It only leads to the viewer, and needs a request that has not been answered yet.": (
         "GET /display/{name}",

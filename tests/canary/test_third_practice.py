@@ -9,6 +9,7 @@ import re
 import sqlite3
 import sys
 from contextlib import closing
+from functools import cached_property
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -21,12 +22,13 @@ from meshpacs.mesh.protocol.messages import Ask, HealthReport, Recall
 from meshpacs.mesh.signed_notes.study_notes import notes_key, stored_note, unseal
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.hiding.hidden_queries import open_envelope
 from meshpacs.node.readers.grants import Subject, digest
 from meshpacs.query.query import NamedPatient
 from testbed.nodes import ending
 from tests.canary import patients, places, recording_node
 from tests.canary.clinics import Clinic, two_clinics, wait_until
-from tests.canary.exceptions import THIRD_PRACTICE_LEARNS
+from tests.canary.exceptions import STRANGER_LEARNS, THIRD_PRACTICE_LEARNS
 from tests.canary.patients import CONTROL, CORRECTED, MERGED, RESTRICTED, Patient
 from tests.canary.test_canary import is_listed
 from tests.features.research.collections.lab import ct
@@ -35,6 +37,9 @@ UNSOUGHT = Patient("unsought", 7)
 """Nobody searches for her: her report is signed, and she is restricted and erased."""
 
 PATIENTS = CONTROL, CORRECTED, MERGED, RESTRICTED, UNSOUGHT
+
+HIDING_PLACES = {"message SeekPatients", "message NameBoxes", "hidden part of a query", "envelope"}
+"""What a stranger receives only from a practice with `readers.hide_patients`."""
 
 
 class RecordingClinic(Clinic):
@@ -52,13 +57,29 @@ class RecordingClinic(Clinic):
             if kind != "message":
                 yield kind, data
             elif isinstance(message := decode(data), Ask | Recall):
-                query = unpack(AskBody, message.body).query
-                yield "named in a query", ascii(query.named).encode()
-                yield "keys of a query", ascii(query.keys).encode()
-                yield "position in a query", ascii(query.order).encode()
-                yield "query", pack(replace(query, named=None, keys=(), order=None))
+                body = unpack(AskBody, message.body)
+                yield from self._parts(body.query, body.origin)
             else:
                 yield f"message {type(message).__name__}", data
+
+    def _parts(self, query, origin):
+        yield "named in a query", ascii(query.named).encode()
+        yield "keys of a query", ascii(query.keys).encode()
+        yield "position in a query", ascii(query.order).encode()
+        yield "query", pack(replace(query, named=None, keys=(), order=None, hidden=None))
+        if (hidden := query.hidden) is None:
+            return
+        yield "hidden part of a query", pack(hidden)
+        keys = self._link_keys
+        for position in range(len(hidden.envelope) - 1):
+            true_query = open_envelope(
+                hidden.envelope, position, origin, public=keys.public, private=keys.private
+            )
+            yield "envelope", b"" if true_query is None else pack(true_query)
+
+    @cached_property
+    def _link_keys(self):
+        return read_stored_identity(Home(self.home)).identity.link
 
     def notes(self):
         home = Home(self.home)
@@ -79,8 +100,12 @@ def marks(patient):
         yield from (("digest", each.encode()), ("digest", bytes.fromhex(each)))
 
 
-def finds(contents):
-    sought = [(f"{each.fate} {kind}", m.lower()) for each in PATIENTS for kind, m in marks(each)]
+def birth_date(patient):
+    yield "born", patient.born.encode()
+
+
+def finds(contents, marks_of=marks):
+    sought = [(f"{each.fate} {kind}", m.lower()) for each in PATIENTS for kind, m in marks_of(each)]
     lowered = {(place, data.lower()) for place, data in contents}
     return {f"{what} {place}" for place, data in lowered for what, mark in sought if mark in data}
 
@@ -137,17 +162,16 @@ def health_states(clinic):
     return [each["state"] for each in clinic.get("/v1/health/all")["clinics"][1:]]
 
 
-@pytest.mark.slow
-@pytest.mark.live
-@pytest.mark.timeout(600)
-def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
+def work_beside_west(tmp_path, *settings):
+    """Let North and South treat the patients; return North and West, which have stopped."""
     west = RecordingClinic("West", tmp_path / "West", log_file=tmp_path / "West.log")
     with two_clinics(tmp_path) as (north, south, receiver), ending([west]):
         west.create("join", north.post("/v1/invite", local=True)["text"], receiver=receiver)
         west.up()
         north.say("config", "set", "health.share=West")
         for clinic, holder in ((north, south), (south, north), (west, north)):
-            clinic.say("config", "set", "readers.browse=[]", f"copies.members={holder.name}")
+            lists = "readers.browse=[]", f"copies.members={holder.name}"
+            clinic.say("config", "set", *lists, *settings)
             clinic.post("/v1/config/reload")
         wait_until(lambda: str(west.get("/v1/peers")).count("'linked'") == 2)
         treat_and_decide(north, south)
@@ -156,15 +180,39 @@ def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
         north.get("/v1/health")
         wait_until(lambda: health_states(west) == ["current", "refused"])
         west.kill()  # which leaves the logs of its databases
+    return north, west
+
+
+def assert_only_and_all(found, exceptions):
+    assert not {each for each in found if each.startswith("unsought name")}
+    assert not {each for each in found if not is_listed(each, exceptions)}
+    for what, patterns in exceptions.items():
+        assert any(is_listed(each, {what: patterns}) for each in found), f"not found: {what}"
+
+
+@pytest.mark.slow
+@pytest.mark.live
+@pytest.mark.timeout(600)
+def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
+    north, west = work_beside_west(tmp_path)
     found = finds([*places.files(west), *west.decrypted(), *west.notes()])
     reports = {decode(data) for place, data in west.decrypted() if place == "message HealthReport"}
     assert any(each.health and each.health.problems for each in reports)
     assert {each for each in reports if not each.is_shared} == {HealthReport(is_shared=False)}
     assert "control digest file grants.sqlite" in finds(places.files(north))
-    assert not {each for each in found if each.startswith("unsought name")}
-    assert not {each for each in found if not is_listed(each, THIRD_PRACTICE_LEARNS)}
-    for what, patterns in THIRD_PRACTICE_LEARNS.items():
-        assert any(is_listed(each, {what: patterns}) for each in found), f"not found: {what}"
+    assert_only_and_all(found, THIRD_PRACTICE_LEARNS)
+    assert HIDING_PLACES.isdisjoint(place for place, _ in west.decrypted())
+
+
+@pytest.mark.slow
+@pytest.mark.live
+@pytest.mark.timeout(600)
+def test_a_stranger_learns_no_patient_from_hidden_searches(tmp_path):
+    _, west = work_beside_west(tmp_path, "readers.hide_patients=true")
+    contents = [*places.files(west), *west.decrypted(), *west.notes()]
+    assert {place for place, _ in contents} >= HIDING_PLACES
+    assert not any(data for place, data in contents if place == "envelope")
+    assert_only_and_all(finds(contents) | finds(contents, birth_date), STRANGER_LEARNS)
 
 
 def test_the_manual_lists_exactly_the_exceptions():
