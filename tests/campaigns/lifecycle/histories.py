@@ -55,6 +55,15 @@ DRAWS = 50
 OUTAGE_SHARE = 0.1
 """The share of steps after which the relay fails or returns."""
 
+HIDING_SHARE = 0.3
+"""The share of steps after which a clinic that hides nothing begins to."""
+
+NAMING_SHARE = 0.2
+"""The share of steps after which a user searches for a patient whom its clinic hides."""
+
+HIDING_SIZES = (4, 4, 4, 5)
+"""Among three clinics, each study would have a copy at the asker or at its holder."""
+
 LONGEST_STEP_S = 32 * DAY_S
 
 Steps = Callable[[World], Iterable[Step]]
@@ -109,6 +118,32 @@ def steps_with_outages(
             yield Step("toggle_relay")
 
 
+def steps_with_hidden_patients(
+    seed: int, count: int, only: Collection[str], world: World
+) -> Iterator[Step]:
+    """`random_steps` of separate practices that hide their patients.
+
+    A clinic that has opened its studies, or has joined again, soon goes back to hiding them.
+    """
+    random = Random(seed)
+
+    def begin_hiding() -> Iterator[Step]:
+        names = list(world.members)
+        for name, holder in zip(names, (*names[1:], names[0]), strict=True):
+            service = world.members[name].service
+            if service is not None and not service.context.strangers():
+                yield Step("hide_patients", (name, holder))
+
+    yield from begin_hiding()
+    for step in random_steps(seed, count, only, world):
+        yield step
+        if world.count < count and random.random() < NAMING_SHARE:
+            yield draw(world, random.choice(("name_patient", "fetch_by_name")), random)
+        for again in begin_hiding():
+            if world.count < count and random.random() < HIDING_SHARE:
+                yield again
+
+
 async def _check_images(world: World) -> None:
     await check_rules(world)
     await check_questions(world)
@@ -141,6 +176,9 @@ SUBJECTS = {
     "pairs": Subject(PairsWorld, (2,), pair_steps, lambda _: nullcontext(), check_effects),
     "additions": Subject(World, (3,), addition_steps, lambda _: nullcontext(), check_additions),
     "forwarding": Subject(World, (3,), random_steps, _following_forwarding, check_forwarding),
+    "hiding": Subject(
+        World, HIDING_SIZES, steps_with_hidden_patients, following_reports, _check_images
+    ),
     "routers": Subject(
         RoutersWorld, SIZES, steps_with_outages, following_reports, _check_images, RoutersWorld
     ),
@@ -286,7 +324,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         default="images",
         help="`orders` has practice software; `pairs` has 192 histories of two decisions, and "
         "`additions` 120 of a result in another clinic's study; "
-        "in `routers` no clinic can be dialled",
+        "in `routers` no clinic can be dialled; in `hiding` all have `readers.hide_patients`",
     )
     parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")

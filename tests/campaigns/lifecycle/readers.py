@@ -1,7 +1,7 @@
 """Steps about browsing, blocked members and grants."""
 
 from tests.campaigns.lifecycle.clinic import Clinic
-from tests.campaigns.lifecycle.commands import fetch_study, offered_images
+from tests.campaigns.lifecycle.commands import allow_only, fetch_study, offered_images
 from tests.campaigns.lifecycle.images import PEOPLE
 from tests.campaigns.lifecycle.reading import people_in
 from tests.campaigns.lifecycle.steps import needs, step
@@ -29,6 +29,16 @@ async def limit_browsing(world: World, owner: Clinic, other: str) -> None:
 async def separate_practices(world: World) -> None:
     for clinic in world.running:
         await limit_browsing(world, clinic, clinic.name)
+
+
+@step(1, subject="hiding")
+async def hide_patients(world: World, owner: Clinic, other: str) -> None:
+    """Nobody may browse, and one clinic holds the copies. So all others are strangers."""
+    await allow_only(world, owner, other)
+    await limit_browsing(world, owner, owner.name)
+    result = await owner.command("config", "set", "readers.hide_patients=true")
+    world.require(Rule.OWNER_DECIDES, not result.refused, f"{owner}: {result.document}")
+    await owner.api("/v1/config/reload", {})
 
 
 @step(1)

@@ -8,6 +8,7 @@ import pytest
 
 from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.hiding import name_exchange
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.readers.lists import ReaderLists
@@ -55,6 +56,28 @@ def test_the_rules_hold_if_no_clinic_can_be_dialled(tmp_path: Path, seed: int) -
     history = Runner(tmp_path, subject="routers").random(seed, 40)
     assert history.violation is None, str(history)
     assert len(history.steps) > 40
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", sampled([1, 2, 3, 4], every=4))
+def test_the_rules_hold_if_clinics_hide_their_patients(tmp_path: Path, seed: int) -> None:
+    history = Runner(tmp_path, subject="hiding").random(seed, 40)
+    assert history.violation is None, str(history)
+    assert len(history.steps) > 40
+
+
+@pytest.mark.release
+@pytest.mark.slow
+def test_an_exchange_that_opens_no_name_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    runner = Runner(tmp_path, subject="hiding")
+    steps = read_steps("""
+        hide_patients North South; hide_patients East West; receive East 1 A1;
+        fetch_by_name North 1""")
+    assert runner.replay(1, steps).violation is None
+    monkeypatch.setattr(name_exchange, "unlock", lambda *_: None)
+    assert runner.replay(1, steps).violation.rule is Rule.READABLE
 
 
 @pytest.mark.slow
@@ -153,7 +176,7 @@ def _only_for_others(self, reader, limits=ReaderLists.limits):
 SWITCHED_OFF = {
     "lists": (ReaderLists, "limits", lambda *_: None, Rule.UNREADABLE),
     "own users": (ReaderLists, "limits", _only_for_others, Rule.UNREADABLE),
-    "answers": (Gate, "left_out", Gate.withheld, Rule.UNREADABLE),
+    "answers": (Gate, "left_out", lambda gate, to, _: gate.withheld(to), Rule.UNREADABLE),
     "gate": (Gate, "check_reader", AsyncMock(return_value=None), Rule.UNREADABLE),
     "blocks": (NodeContext, "own_reader_lists", _without_blocks, Rule.UNREADABLE),
     "expiry": ("meshpacs.node.readers.grants.GRANT_S", 10**9, Rule.UNREADABLE),
