@@ -48,6 +48,9 @@ LARGEST_MARKER_PT = 10.0
 ABOVE_FIRST = ((0, 1), (-1, 0), (1, 0), (0, -1))
 """Directions from a point to its label. A diagonal one could be read as that of the next point."""
 
+BELOW_FIRST = ((0, -1), (1, 0), (-1, 0))
+"""The same for a point that has a lone point above it."""
+
 UPWARDS = ((-1, 1), (1, 1))
 """Directions from a point to its value, which leave its error bar free."""
 
@@ -56,6 +59,9 @@ DOWNWARDS = ((1, -1), (-1, -1))
 
 SAME_X = 0.05
 """Relative distance in x up to which points with the same label share it."""
+
+NEAR_X = 0.15
+"""Relative distance in x up to which a label could be read as that of another point."""
 
 MAX_CATEGORIES = 8
 """Maximum categories whose labels fit below an axis."""
@@ -192,6 +198,11 @@ class _Stack:
         """The upper end of the highest error bar."""
         return max(bar_of(value)[-1] for value in self.points.values())
 
+    @property
+    def bottom(self) -> float:
+        """The lower end of the lowest error bar."""
+        return min(bar_of(value)[0] for value in self.points.values())
+
 
 def _stacks(series: Sequence[Curve]) -> list[_Stack]:
     """The labelled points of these curves, in the order of x."""
@@ -269,13 +280,26 @@ def _is_below_another(point: LabelledPoint, points: Sequence[LabelledPoint]) -> 
     return any(other.y > point.y and isclose(other.x, point.x, rel_tol=SAME_X) for other in points)
 
 
-def _names(axes: "Axes", panel: Panel, y: Axis) -> list[LabelledPoint]:
-    """The label of each stack, above it. Only the legend tells lone points with one label apart."""
+def _names(axes: "Axes", panel: Panel, y: Axis) -> tuple[list[LabelledPoint], list[LabelledPoint]]:
+    """The labels that stand above their stacks, and those that stand below them.
+
+    Only the legend tells lone points with one label apart. A label above such a point would be
+    read as its own, so it goes below its stack.
+    """
     scale = 100 if y.share else 1
     gap = 0.025 * axes.get_ylim()[1]  # clears the markers beside the centre
     lone = Counter(curve.labels[0] for curve in panel.series if curve.is_lone)
-    stacks = [stack for stack in _stacks(panel.series) if lone[stack.label] <= 1]
-    return [LabelledPoint(stack.x, scale * stack.top + gap, stack.label, FAINT) for stack in stacks]
+    stacks = _stacks(panel.series)
+    unlabelled = [stack for stack in stacks if lone[stack.label] > 1]
+    above, below = [], []
+    for stack in stacks:
+        if stack in unlabelled:
+            continue
+        if any(isclose(other.x, stack.x, rel_tol=NEAR_X) for other in unlabelled):
+            below.append(LabelledPoint(stack.x, scale * stack.bottom - gap, stack.label, FAINT))
+        else:
+            above.append(LabelledPoint(stack.x, scale * stack.top + gap, stack.label, FAINT))
+    return above, below
 
 
 def _label(axes: "Axes", panel: Panel, x: Axis, y: Axis, *, has_ticks: bool) -> None:
@@ -293,7 +317,9 @@ def _label(axes: "Axes", panel: Panel, x: Axis, y: Axis, *, has_ticks: bool) -> 
             label_points(axes, upper, covered, UPWARDS)
             label_points(axes, lower, covered, DOWNWARDS)
         else:
-            label_points(axes, _names(axes, panel, y), covered, ABOVE_FIRST)
+            above, below = _names(axes, panel, y)
+            label_points(axes, above, covered, ABOVE_FIRST)
+            label_points(axes, below, covered, BELOW_FIRST)
 
 
 def _boxes_along(axes: "Axes", curve: Curve, scale: int) -> list[tuple[float, float, float, float]]:

@@ -60,3 +60,12 @@ def test_a_label_at_two_costs_gives_curves_on_a_common_axis():
 def test_labels_that_would_overlap_below_the_axis_stand_at_their_points():
     axes = drawn({"a": {"TTL 1": 10.0, "TTL 2": 900.0, "TTL 3": 1000.0}})
     assert [text.get_text() for text in axes.texts] == ["TTL 1", "TTL 2", "TTL 3"]
+
+
+@pytest.mark.expensive
+def test_a_label_does_not_stand_above_an_unlabelled_point():
+    sparse = {"TTL 1": 10.0, "TTL 2": 40.0}
+    dense = {"TTL 1": 20.0, "TTL 2": 300.0}
+    axes = drawn({"a": sparse, "b": dense, "c": {"default": 41.0}, "d": {"default": 90.0}})
+    is_above = {text.xy[0]: text.xy[1] > 50 for text in axes.texts}
+    assert is_above == {10: True, 20: True, 40: False, 300: True}

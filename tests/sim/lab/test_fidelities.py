@@ -11,6 +11,7 @@ from meshpacs_sim.lab.grid import Grid
 pytestmark = pytest.mark.expensive
 
 SMALL = {"mesh.size": 24, "copies.studies_a_day": 2, "measure.queries": 24}
+PINGS = {"mesh.ping_s": 3_600}
 
 
 def both(values: dict[str, object]) -> tuple[Run, Run]:
@@ -18,7 +19,7 @@ def both(values: dict[str, object]) -> tuple[Run, Run]:
     scenario = Grid.load("search-cost").base.vary(SMALL | values)
     search = {"strategy": "ball", "ttl": 2}
     kernel = run(scenario.vary({"search": search}), quiet=True)
-    engine = run(scenario.vary({"fidelity": "engine", "search": search}), quiet=True)
+    engine = run(scenario.vary({"fidelity": "engine", "search": search} | PINGS), quiet=True)
     return kernel, engine
 
 
@@ -64,8 +65,9 @@ def test_with_their_own_overlays_and_copies_both_meet_the_same_queries_at_a_simi
 
 def test_the_readmes_points_differ_only_in_model_search_and_policy() -> None:
     grid = Grid.load("search-cost")
+    base = grid.base.vary(PINGS).tree
     for point in grid.points:
-        tree = point.scenario.vary({"copies.strategy": "meshpacs"}).tree
-        differing = {key for key, value in grid.base.tree.items() if tree[key] != value}
+        tree = point.scenario.vary({"copies.strategy": "meshpacs"} | PINGS).tree
+        differing = {key for key, value in base.items() if tree[key] != value}
         assert differing <= {"fidelity", "search", "seed"}
     assert len(grid.points) == 5 * len({repr(point.values) for point in grid.points})
