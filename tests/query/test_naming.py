@@ -225,3 +225,8 @@ def test_each_covered_name_shares_a_token(stored, further, dropped):
     for asked in (stored, f"{stored} {further}", " ".join(reversed(words)), " ".join(shorter)):
         if is_covered(stored, whole_names(asked)):
             assert stored_tokens(stored, day) & {*asked_tokens(NamedPatient(asked, "19700214"))}
+
+
+@pytest.mark.parametrize("name", ["Huber", "Unknown^Unknown"])
+def test_a_name_that_names_nobody_has_no_stored_token(name):
+    assert not stored_tokens(name, birth_day("19700214"))
