@@ -10,6 +10,7 @@ import pydicom
 
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.dataset.attributes import Level
+from meshpacs.node.hiding.introductions import FRESH_S
 from meshpacs.query.parser import parse_query
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.copy_counts import COPYING
@@ -58,6 +59,25 @@ class Practices:
         owner = node.context.node
         await until(lambda: len({each.context.roster.record(owner) for each in self.running}) == 1)
 
+    async def hide_patients(self):
+        """All are strangers to each other, except that West has chosen Nord as its holder."""
+        await self.west.service.change_settings({"copies.members": ("*", "Nord")})
+        for node in self.running:
+            await self.change(node, hide_patients=True)
+        for node in (self.nord, self.sued):
+            await self.block_nobody(node)
+
+    async def block_nobody(self, node):
+        """Block a non-member, because a real clinic with strangers always limits its readers."""
+        await self.change(node, blocked=("0" * 64,))
+
+    def let_exchanges_age(self):
+        """Let the minute pass for which a clinic does not ask a stranger about a patient again."""
+        for node in self.running:
+            ended_s = node.service.hiding.introductions._ended_s
+            for key, cached in list(ended_s._values.items()):
+                ended_s.add(key, cached.value - FRESH_S - 1, 1)
+
     def let_pass(self, days):
         """Move the time of grants, and not that of leases and queries."""
         for node in self.running:
@@ -65,13 +85,37 @@ class Practices:
             grants._now_s = lambda before=grants._now_s: before() + days * 86400
 
 
+def strangers_in_spite_of_open_lists(context):
+    """`NodeContext.strangers`, except that `"*"` makes nobody a partner.
+
+    Most tests leave a list open, with which the setting would hide nothing. Closing it would change
+    who may read what, so that the results with and without the setting could not be compared.
+    """
+    config = context.config.config
+    partners = (*config.copies_members, *config.readers_browse)
+    others = context.other_archives() if config.readers_hide_patients else ()
+    return frozenset(
+        node
+        for node in others
+        if not context.is_listed(node, partners) or context.is_listed(node, config.readers_blocked)
+    )
+
+
+def always_hidden_too(test):
+    """Make a test's run with `readers.hide_patients` part of each check; see conftest.py."""
+    test.is_always_hidden_too = True
+    return test
+
+
 @asynccontextmanager
-async def practices(folder):
+async def practices(folder, *, hides=False):
     async with local_mesh(folder) as mesh:
         nord = await mesh.founder("Nord", **COPYING, issuer="NORD")
         west = await mesh.member("West", nord, **COPYING, issuer="WEST")
         sued = await mesh.member("Sued", nord, **COPYING | {"copies_space_gib": 0}, issuer="SUED")
         three = Practices(west, nord, sued)
+        if hides:
+            await three.hide_patients()
         await three.change(west, browse=())
         await receive(west, image(), image(OTHER, OTTO, "Quirling-8"))
         await until(lambda: not nord.context.archive.absent_studies([STUDY, OTHER]))

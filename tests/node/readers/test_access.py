@@ -47,9 +47,9 @@ from tests.node.readers.practices import (
     OTHER,
     OTTO,
     STUDY,
+    always_hidden_too,
     image,
     listed,
-    practices,
     receive,
     search,
 )
@@ -62,12 +62,6 @@ OWN = "1.2.826.0.1.78"
 pytestmark = pytest.mark.expensive
 
 
-@pytest.fixture
-async def three(tmp_path):
-    async with practices(tmp_path) as running:
-        yield running
-
-
 async def problems(node):
     await node.service.activity.worker.catch_up()
     return " ".join(each.what for each in await node.service.activity.problems())
@@ -77,16 +71,20 @@ def status_of(node, found):
     return next(each.status for each in found.report.members if each.node == node.context.node)
 
 
-async def test_only_a_query_that_names_its_patient_is_complete(three):
+@always_hidden_too
+async def test_only_a_query_that_names_its_patient_is_complete(three, hides):
     unnamed = await search(three.sued, "PatientName=Muster^Anna")
     assert (unnamed.matches, unnamed.complete) == ((), False)
-    assert unnamed.report.withholding == (three.west.context.node,)
+    # Nord lets everybody browse, but as a stranger it gets no search that names nobody.
+    withholding = (three.west, three.nord) if hides else (three.west,)
+    assert unnamed.report.withholding == tuple(sorted(each.context.node for each in withholding))
     named = await search(three.sued, *ANNA)
     assert (uids(named), named.complete) == ([STUDY], True)
     assert (await search(three.sued, f"StudyInstanceUID={STUDY}")).complete
-    assert (await search(three.west)).complete
+    assert (await search(three.west)).complete != hides  # Sued is a stranger to West
 
 
+@always_hidden_too
 async def test_a_grant_works_while_the_owner_is_off_survives_a_restart_and_ends(three):
     await three.west.stop()
     assert await listed(three.sued, *ANNA) == {STUDY}
@@ -103,6 +101,7 @@ async def test_a_grant_works_while_the_owner_is_off_survives_a_restart_and_ends(
         await three.sued.fetch(STUDY)
 
 
+@always_hidden_too
 async def test_a_holder_that_was_off_gets_the_name_before_a_fetch(three):
     await three.nord.stop()
     await until(lambda: listed(three.sued, *ANNA))
@@ -126,6 +125,7 @@ async def test_a_grant_follows_new_studies_and_corrections(three):
     await until(has_followed)
 
 
+@always_hidden_too
 async def test_a_listed_member_browses_and_a_blocked_one_gets_nothing_at_any_holder(three):
     await three.change(three.west, browse=("sued",))
     assert await listed(three.sued) == {STUDY, OTHER}
@@ -144,6 +144,7 @@ async def test_a_listed_member_browses_and_a_blocked_one_gets_nothing_at_any_hol
 
 @pytest.mark.parametrize("occasion", ["timeline", "Patient ID", "worklist"])
 @pytest.mark.parametrize("is_restricted", [False, True])
+@always_hidden_too
 async def test_a_clinic_names_its_own_patient_unless_restricted(three, occasion, is_restricted):
     sued, patient = three.sued, ("PatientName=MUSTER^ANNA LENA", ANNA[1])
     await receive(sued, image(OWN, patient, "S1"))
@@ -165,6 +166,7 @@ async def test_a_clinic_names_its_own_patient_unless_restricted(three, occasion,
     assert await listed(sued) == ({OWN} if is_restricted else {OWN, STUDY})
 
 
+@always_hidden_too
 async def test_names_past_the_daily_limit_are_refused_whether_they_match_or_not(three):
     await three.change(three.west, names_per_day=2)
     await search(three.sued, "PatientName=No^Body", ANNA[1])
@@ -508,6 +510,7 @@ async def test_an_opt_out_at_a_holder_does_not_tell_the_name_behind_a_patient_id
 
 
 async def test_an_older_release_is_refused_rather_than_misled(three, monkeypatch):
+    await three.change(three.nord, hide_patients=False)  # an older release lacks the setting
     await until(
         lambda: three.west.service.copies.store.execute("SELECT 1 FROM studies WHERE good = 2")
     )
@@ -520,6 +523,7 @@ async def test_an_older_release_is_refused_rather_than_misled(three, monkeypatch
     assert problem.what.startswith("Nord runs an older version")
 
 
+@always_hidden_too
 async def test_the_owner_hears_of_grants_listings_and_accesses_at_a_holder(three, tmp_path):
     await three.west.stop()
     await listed(three.sued, *ANNA)

@@ -97,8 +97,8 @@ async def everything_shown(node, source, tmp_path):
 
 @pytest.mark.expensive
 @pytest.mark.parametrize(("reader", "third"), [("nord", "sued"), ("sued", "nord")])
-async def test_every_way_shows_only_the_named_patient(tmp_path, reader, third):
-    async with practices(tmp_path) as three:
+async def test_every_way_shows_only_the_named_patient(tmp_path, hides, reader, third):
+    async with practices(tmp_path, hides=hides) as three:
         node, other = getattr(three, reader), getattr(three, third)
         # The patient gets into the list of conflicts, audit logs, and the list of popular studies.
         values = typed_values("Muster, Anna Lena", None, None, None)

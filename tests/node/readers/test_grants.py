@@ -23,9 +23,9 @@ from tests.node.readers.practices import (
     OTTO,
     STUDY,
     Practices,
+    always_hidden_too,
     image,
     listed,
-    practices,
     receive,
     search,
 )
@@ -41,12 +41,6 @@ IDA = "PatientName=Neuling^Ida", "PatientBirthDate=19810305"
 OWN, LATE = "1.2.826.0.1.78", "1.2.826.0.1.79"
 
 pytestmark = pytest.mark.expensive
-
-
-@pytest.fixture
-async def three(tmp_path):
-    async with practices(tmp_path) as running:
-        yield running
 
 
 def subject(keys):
@@ -81,6 +75,7 @@ async def copy_arrives_and_owner_stops(three):
     await three.west.stop()
 
 
+@always_hidden_too
 async def test_a_holder_stores_only_its_patients_and_shows_them_after_a_restart(three):
     await three.west.stop()
     for patient in (IDA, ANNA):
@@ -92,11 +87,16 @@ async def test_a_holder_stores_only_its_patients_and_shows_them_after_a_restart(
     assert await listed(three.sued) == {STUDY}
 
 
-async def test_a_copy_that_arrives_after_the_name_is_found_even_after_a_restart(three):
+@always_hidden_too
+async def test_a_copy_that_arrives_after_the_name_is_found_even_after_a_restart(three, hides):
     assert await listed(three.sued, *IDA) == set()
     await three.nord.service.access.grants.clean_up()
     await three.nord.service.activity.worker.catch_up()
     await copy_arrives_and_owner_stops(three)
+    if hides:  # Nord did not have her, so it has not learnt her name
+        assert await listed(three.sued) == set()
+        three.let_exchanges_age()
+        assert await listed(three.sued, *IDA) == {LATE}
     assert await listed(three.sued) == {LATE}
     await until(lambda: has_trace(three.nord, subject(IDA)))  # it does not need a clean stop
     await restart_holder(three)
@@ -104,6 +104,7 @@ async def test_a_copy_that_arrives_after_the_name_is_found_even_after_a_restart(
     assert (await three.sued.fetch(LATE)).instances == 1
 
 
+@always_hidden_too
 async def test_a_forgotten_name_never_makes_a_search_look_covered(three):
     await receive(three.sued, image(OWN, IDA, "S1"))
     await search(three.sued, *IDA)
@@ -136,13 +137,16 @@ async def test_scheduled_patients_are_named_again_after_a_holders_restart(three)
     assert await listed(three.sued) == {OWN, LATE}
 
 
-async def test_a_restart_does_not_reset_the_daily_limit(three):
+async def test_a_restart_does_not_reset_the_daily_limit(three, hides):
     await three.change(three.nord, names_per_day=2)
     for patient in (ANNA, IDA):
         await search(three.sued, *patient)
     await restart_holder(three)
     assert status_of(three.nord, await search(three.sued, *OTTO)) is Status.REFUSED
-    assert (await search(three.sued, *ANNA)).complete
+    # A stranger forgets at a restart which hidden names it has counted. Its grant still gives rows.
+    again = await search(three.sued, *ANNA)
+    assert again.complete != hides
+    assert three.nord.context.node in again.matches[0].holders
     three.let_pass(days=1)
     assert (await search(three.sued, *OTTO)).complete
 
@@ -188,13 +192,21 @@ async def test_an_update_moves_strangers_into_memory_without_a_trace_and_counts_
     assert status_of(nord, await search(three.sued, *OTTO)) is Status.REFUSED
 
 
-async def test_each_search_for_a_patient_names_her_and_no_form_does(three, tmp_path, monkeypatch):
+async def test_each_search_for_a_patient_names_her_and_no_form_does(
+    three, hides, tmp_path, monkeypatch
+):
     service, archive, names = three.sued.service, three.west.context.archive, []
     await receive(three.sued, image(OWN, ANNA, "S1"))
     answer = archive.search
     monkeypatch.setattr(
         archive, "search", lambda q, *a: names.extend(q.named or ()) or answer(q, *a)
     )
+    if hides:  # the names go into exchanges, and not into the query
+        introductions = service.hiding.introductions
+        introduce = introductions.introduce
+        monkeypatch.setattr(
+            introductions, "introduce", lambda p, *a, **k: names.extend(p) or introduce(p, *a, **k)
+        )
     api = partial(ask, admin_app(service, token=TOKEN, host="127.0.0.1"), "POST", "/v1/find")
     browser = Browser(service, tmp_path / "web")
     await browser.sign_in()
@@ -243,7 +255,7 @@ async def test_signing_repeats_a_name_only_if_the_owner_has_missed_it(
     send = sued.context.engine_driver.ask
 
     async def noting(pending, *more):
-        names.extend(pending.for_members.named or ())
+        names.extend(pending.query.named or ())
         await send(pending, *more)
 
     monkeypatch.setattr(sued.context.engine_driver, "ask", noting)

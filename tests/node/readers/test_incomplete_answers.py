@@ -13,7 +13,7 @@ from pynetdicom.sop_class import StudyRootQueryRetrieveInformationModelGet as St
 from meshpacs.common.errors import MeshError
 from meshpacs.common.patient_id import PatientId
 from tests.dicom.running_server import running_server
-from tests.node.readers.practices import ANNA, STUDY, image, listed, practices, receive, search
+from tests.node.readers.practices import ANNA, STUDY, image, listed, receive, search
 from tests.web.page.browser import Browser
 from tests.web.page.test_scheduled import DAY, FORM
 
@@ -22,12 +22,6 @@ MAY_BE_MORE = "There may be more studies at West."
 NOT_SOUGHT = "Priors were not sought at West: strangers"
 
 pytestmark = pytest.mark.expensive
-
-
-@pytest.fixture
-async def three(tmp_path):
-    async with practices(tmp_path) as running:
-        yield running
 
 
 @pytest.fixture
@@ -77,13 +71,16 @@ async def test_an_initial_does_not_complete_a_search(three):
     assert not (await search(three.sued, "PatientName=Muster^A.", ANNA[1])).complete
 
 
-async def test_a_patient_without_a_birth_date_may_have_more_studies(three, browser):
+async def test_a_patient_without_a_birth_date_may_have_more_studies(three, hides, browser):
     await receive(three.sued, image(OWN, (ANNA[0], "PatientBirthDate="), "S1"))
     for number, born in (("S1", ""), ("S2", "1970-02-14")):
         await browser.post("/scheduled/new", FORM | {"patient_id": number, "birth_date": born})
     for path in (DAY, f"/timeline/{OWN}", f"/export/{OWN}"):
         page = (await browser.get(path)).body.decode()
         notice = MAY_BE_MORE if "export" in path else NOT_SOUGHT
+        if hides:  # Nord lets everybody browse, but as a stranger it needs a name, too
+            notice = notice.replace("West", "Nord, West")
+            page = page.replace("West, Nord", "Nord, West")
         assert (page.count(notice), "No priors" in page) == (1, False), path
 
 

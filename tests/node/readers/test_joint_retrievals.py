@@ -30,7 +30,16 @@ from tests.dicom.scp.retrieving_client import connected, get
 from tests.dicom.scp.test_c_get_move import move
 from tests.dicom.scp.test_sub_operations import share, wait_for_sharers
 from tests.node.fake_node_service import FakeNodeService
-from tests.node.readers.practices import ANNA, OTTO, STUDY, image, practices, receive, search
+from tests.node.readers.practices import (
+    ANNA,
+    OTTO,
+    STUDY,
+    always_hidden_too,
+    image,
+    practices,
+    receive,
+    search,
+)
 
 ANA = "PatientName=Muster^Ana", ANNA[1]
 IDA = "PatientName=Muster^Ida", ANNA[1]
@@ -40,9 +49,11 @@ pytestmark = pytest.mark.expensive
 
 
 @pytest.fixture
-async def three(tmp_path):
-    async with practices(tmp_path) as running:
+async def three(tmp_path, hides):
+    async with practices(tmp_path, hides=hides) as running:
         await running.change(running.west, browse=("*",))
+        if hides:
+            await running.block_nobody(running.west)
         yield running
 
 
@@ -50,6 +61,19 @@ async def retrieve(node, patient_id, issuer, **options):
     keys = [(PATIENT_ID, (patient_id,)), (ISSUER_OF_PATIENT_ID, (issuer,))]
     async with connected(node.service, issuer=node.context.config.config.issuer) as requestor:
         return await get(requestor, keys, level=Level.PATIENT, root=PATIENT_ROOT_GET, **options)
+
+
+async def finds_nothing(node, patient_id, issuer):
+    """Whether a C-GET sends nothing. Strangers get no ID, so with them it asks for the name."""
+    result = await retrieve(node, patient_id, issuer)
+    status = 0xA702 if node.context.strangers() else 0
+    return (result.end.status, result.instances) == (status, {})
+
+
+async def look_up(node, *patient):
+    """Strangers get no Patient ID, so a clinic that hides finds theirs only after the name."""
+    if node.context.strangers():
+        assert (await search(node, *patient)).matches
 
 
 async def retrieved(node, patient_id, issuer):
@@ -96,6 +120,7 @@ async def test_a_patient_is_not_retrieved_with_another_persons_images(three, pat
 @pytest.mark.parametrize("patient", [UNKNOWN, ANA, ("PatientName=Roth^Anna",)])
 async def test_a_patient_who_is_renamed_during_the_examination_is_retrieved_whole(three, patient):
     await receive(three.west, image(STUDY, patient, number=2))
+    await look_up(three.sued, *ANNA)
     for node in (three.west, three.sued):
         assert await retrieved(node, "Muster-7", "WEST") == images(1, 2)
     result, arrived = await move_to_shared_ae(three.west, three.nord)
@@ -182,6 +207,7 @@ async def test_images_that_fail_because_of_a_correction_say_so(three, monkeypatc
 async def test_a_corrected_patient_is_retrieved_from_another_clinic(three):
     values = {PATIENT_ID: "9", PATIENT_NAME: "Roth^Eva"}
     await three.west.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
+    await look_up(three.sued, "PatientName=Roth^Eva", ANNA[1])
     assert await retrieved(three.sued, "9", "WEST") == images(1)
 
 
@@ -199,7 +225,7 @@ async def test_each_owner_retrieves_its_patient(three, patient_id):
     await receive(three.sued, image(STUDY, ANNA, patient_id, number=2))
     assert await retrieved(three.west, "Muster-7", "WEST") == images(1, 2)
     assert await retrieved(three.sued, patient_id, "SUED") == images(1, 2)
-    assert await retrieved(three.sued, patient_id, "OTHER") == set()
+    assert await finds_nothing(three.sued, patient_id, "OTHER")
 
 
 async def test_own_images_in_a_copy_are_not_omitted_in_silence(three):
@@ -266,10 +292,13 @@ async def test_a_study_with_an_outside_issuer_causes_a_warning_until_it_is_linke
     assert len(await retrieved(three.west, "Muster-7", "")) == 2
 
 
-async def test_a_retrieval_says_that_a_separate_practice_may_withhold_studies(three):
+async def test_a_retrieval_says_that_a_separate_practice_may_withhold_studies(three, hides):
     await three.change(three.nord, browse=())
     end = (await retrieve(three.sued, "Muster-7", "WEST")).end
-    assert end.comment == "INCOMPLETE: SOME CLINICS NEED FULL NAME AND BIRTH DATE"
+    if hides:  # West gets no Patient ID either, although it lets Sued browse
+        assert end.comment == "NOT FOUND: QUERY BY FULL NAME AND BIRTH DATE FIRST"
+    else:
+        assert end.comment == "INCOMPLETE: SOME CLINICS NEED FULL NAME AND BIRTH DATE"
     await search(three.sued, *ANNA)
     assert (await retrieve(three.sued, "Muster-7", "WEST")).end.comment == ""
 
@@ -298,13 +327,17 @@ async def test_a_nameless_file_does_not_make_a_patient_id_this_clinics(three):
     await three.sued.fetch(STUDY)
     for level in (Level.PATIENT, Level.STUDY):
         assert not (await search(three.sued, "IssuerOfPatientID=SUED", level=level)).matches
-    assert await retrieved(three.sued, "Muster-7", "SUED") == set()
+    assert await finds_nothing(three.sued, "Muster-7", "SUED")
     assert await retrieved(three.sued, "Muster-7", "WEST") == images(1, 2)
 
 
-async def test_linked_ids_are_one_patient(three):
+@always_hidden_too
+async def test_linked_ids_are_one_patient(three, hides):
     await receive(three.sued, image(STUDY, ("PatientName=Roth^Anna", ANNA[1]), "8", number=2))
     ids = PatientId("Muster-7", "WEST"), PatientId("8", "SUED")
+    await look_up(three.west, "PatientName=Roth^Anna", ANNA[1])
+    if hides:  # West remembers one patient of a study, so Sued's ID must be sought first
+        ids = ids[::-1]
     await three.west.service.patients.link(*ids, "dora", confirmed=True)
     assert await retrieved(three.west, "Muster-7", "WEST") == images(1, 2)
 
@@ -331,6 +364,8 @@ async def test_an_id_that_two_owners_have_given_to_twins_never_retrieves_both(th
 async def test_twins_with_one_id_keep_their_accession_numbers_and_issuers(three):
     await receive(three.west, image(STUDY, (*ANNA, "AccessionNumber=W1"), number=3))
     await receive(three.sued, image(STUDY, (*IDA, "AccessionNumber=S1"), number=2))
+    for twin in (ANNA, IDA):
+        await look_up(three.nord, *twin)
     for fetching in (three.west, three.sued):
         assert len((await search(three.nord, "PatientID=Muster-7")).matches) == 2
         await fetching.fetch(STUDY)

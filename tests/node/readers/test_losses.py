@@ -12,9 +12,9 @@ from tests.waiting import until
 NEW = "1.2.826.0.1.78"
 
 
-async def test_a_restore_keeps_the_newest_lists(tmp_path):
+async def test_a_restore_keeps_the_newest_lists(tmp_path, hides):
     many = ("Sued", *(f"{number:064x}" for number in range(40)), "𝔸" * 64)
-    async with practices(tmp_path) as three:
+    async with practices(tmp_path, hides=hides) as three:
         west, nord = three.west, three.nord
         await three.change(west, browse=("*",))
         await save(west, tmp_path / "backup")
@@ -31,14 +31,18 @@ async def test_a_restore_keeps_the_newest_lists(tmp_path):
 
         await three.change(west, blocked=())
         await west.service.list_notes.catch_up()
+        if hides:  # the blocked clinic's exchange has given no grant
+            three.let_exchanges_age()
         assert await listed(three.sued, *ANNA) == {STUDY}
 
 
 @pytest.mark.parametrize(
     ("key", "merged"), [("blocked", ("Nord", "Ost", "Sued")), ("browse", ("Ost",))]
 )
-async def test_a_list_changed_before_the_notes_are_back_admits_nobody_new(tmp_path, key, merged):
-    async with practices(tmp_path) as three:
+async def test_a_list_changed_before_the_notes_are_back_admits_nobody_new(
+    tmp_path, hides, key, merged
+):
+    async with practices(tmp_path, hides=hides) as three:
         west = three.west
         await save(west, tmp_path / "backup")
         await three.change(west, **{key: ("Sued", "Ost")})
@@ -54,8 +58,8 @@ async def test_a_list_changed_before_the_notes_are_back_admits_nobody_new(tmp_pa
         assert getattr(west.context.config.config, f"readers_{key}") == merged
 
 
-async def test_a_holder_without_consent_returns_only_the_owners_part(tmp_path):
-    async with practices(tmp_path) as three:
+async def test_a_holder_without_consent_returns_only_the_owners_part(tmp_path, hides):
+    async with practices(tmp_path, hides=hides) as three:
         west, nord = three.west, three.nord
         await save(west, tmp_path / "backup")
         await receive(west, image(NEW))
