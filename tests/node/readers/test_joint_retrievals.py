@@ -332,12 +332,10 @@ async def test_a_nameless_file_does_not_make_a_patient_id_this_clinics(three):
 
 
 @always_hidden_too
-async def test_linked_ids_are_one_patient(three, hides):
+async def test_linked_ids_are_one_patient(three):
     await receive(three.sued, image(STUDY, ("PatientName=Roth^Anna", ANNA[1]), "8", number=2))
     ids = PatientId("Muster-7", "WEST"), PatientId("8", "SUED")
     await look_up(three.west, "PatientName=Roth^Anna", ANNA[1])
-    if hides:  # West remembers one patient of a study, so Sued's ID must be sought first
-        ids = ids[::-1]
     await three.west.service.patients.link(*ids, "dora", confirmed=True)
     assert await retrieved(three.west, "Muster-7", "WEST") == images(1, 2)
 

@@ -117,7 +117,7 @@ async def timeline_values(
         "gaps": [absence.what for absence in timeline.absences.values() if not absence.covered],
         "covered": [absence.what for absence in timeline.absences.values() if absence.covered],
         "kept_text": "" if timeline.unsought else _as_typed(timeline.person.patient),
-        "withholding": [names.get(member) or short(member) for member in timeline.withholding],
+        "withholding": sorted(names.get(node) or short(node) for node in timeline.withholding),
         "unsought": timeline.unsought,
         "can_decide": staff and bool(node.patients.own_issuer),
     }
