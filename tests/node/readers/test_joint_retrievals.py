@@ -195,7 +195,8 @@ async def test_images_that_fail_because_of_a_correction_say_so(three, monkeypatc
 
     async def after_a_correction(stream, entries):
         if {each.sop_uid for each in entries} == images(2):
-            await corrections.correct(STUDY, "", {PATIENT_NAME: "Muster^Eva"}, confirmed=True)
+            values = {PATIENT_NAME: "Muster^Eva"}
+            await corrections.correct(STUDY, "Muster-7^^^WEST", values, confirmed=True)
         await add_ready(stream, entries)
 
     monkeypatch.setattr(InstanceStream, "_add_ready", after_a_correction)
