@@ -294,7 +294,8 @@ def test_the_previous_release_refuses_the_home_or_keeps_its_decisions(tmp_path):
         north = canary.north
         wait_until(lambda: canary.decisions() == DECIDED)
         config = north.home / "config.toml"  # that of an updated home lacks the newer keys
-        newer = r"(?m)^((hole_punching|map_advertised_port|matching) = .*|\[priors\])$"
+        newer_keys = "hide_patients|hole_punching|map_advertised_port|matching"
+        newer = rf"(?m)^(({newer_keys}) = .*|\[priors\])$"
         config.write_text(re.sub(newer, "", config.read_text()))
         for release in (previous, None):
             north.end()
