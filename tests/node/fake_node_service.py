@@ -614,7 +614,12 @@ class FakeNodeService:
 
     @asynccontextmanager
     async def import_paths(
-        self, paths: Sequence[Path], **_options: object
+        self,
+        paths: Sequence[Path],
+        *,
+        issuer: str = "",
+        is_batch: bool = False,
+        reported: Collection[str] = (),
     ) -> AsyncIterator[FakeImporting]:
         self._remember("import", tuple(paths))
         try:

@@ -371,7 +371,7 @@ CHECKED = AccessCheckView(1, (), "ab" * 32, 3, (ACCESS.at_us,))
 ACCESSES = AuditEntriesView(
     (ACCESS,),
     tuple(
-        AccessClinicView(SUED, f"Clinic {number}", state, truncated=number == 4)
+        AccessClinicView(SUED, f"Clinic {number}", state, truncated=number == 5)
         for number, state in enumerate([*AccessState, AccessState.ANSWERED])
     ),
 )

@@ -23,7 +23,8 @@ def test_who_names_the_clinics_that_have_not_said_everything(node):
     assert "Clinic 1 does not allow this" in shown
     assert "Clinic 2 cannot answer this, because it runs an older version." in shown
     assert "Clinic 3 did not answer." in shown
-    assert "Clinic 4 has older entries, which are not shown." in shown
+    assert "Clinic 4 was not asked" in shown
+    assert "Clinic 5 has older entries, which are not shown." in shown
 
 
 def test_a_record_that_was_written_anew_is_no_success(node):
