@@ -20,7 +20,7 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import StudyState, study_root
 from meshpacs.common.limits import GIB, MAX_ACCEPTED_PER_MEMBER, MIB
 from meshpacs.common.logger import log
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, Frozen, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
@@ -42,6 +42,10 @@ COPIES_AT_ONCE = 4
 FURTHER_AT_ONCE = 2
 """Running copies from which no move or extra copy begins, so that a needed one need not wait."""
 
+MAX_RUNNING = 16
+"""Running copies up to which an offerer that has none running may begin one. Otherwise the copies
+from one thin internet connection would keep those of all other clinics waiting for hours."""
+
 POLL_S = 15.0
 """Poll interval in seconds for copies whose next attempt is due."""
 
@@ -51,6 +55,11 @@ REPORT_S = 0.5
 
 class OfferedSpaceUsed(Unavailable):
     """A study is larger than the space that is left for the studies of others."""
+
+
+class _RunningCopy(Frozen):
+    offerer: NodeId
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
 
 class CopyMaker(Component):
@@ -65,7 +74,7 @@ class CopyMaker(Component):
     def __post_init__(self) -> None:
         self._node = self._context.node
         self._archive = self._context.archive
-        self._running: dict[str, trio.CancelScope] = {}
+        self._running: dict[str, _RunningCopy] = {}
         self._offerers: dict[str, dict[NodeId, None]] = {}
         """By accepted study, the members that offered it: several if it has several owners."""
         self._wanted = trio.Event()
@@ -202,25 +211,32 @@ class CopyMaker(Component):
     async def _start_copies(self) -> None:
         """Start the copies that are due. Those that have failed most often come last."""
         await self._used.store(self._note_fetched)
-        if len(self._running) >= COPIES_AT_ONCE:
+        if len(self._running) >= MAX_RUNNING:
             return
         await self._note_returns()
         now_s = self._context.clock.wall_s()
-        least = max(2, self._store.table.least)
         offers = self._store.offers
         due = await self._store.call(offers.next_accepted, MAX_ACCEPTED_PER_MEMBER, now_s)
         for accepted in sorted(due, key=lambda copy: copy.attempts):
             uid = accepted.study.study_uid
-            is_further = self._node not in accepted.holders and len(accepted.holders) >= least
-            most = FURTHER_AT_ONCE if is_further else COPIES_AT_ONCE
-            if uid not in self._running and len(self._running) < most and not self._is_stopping:
-                self._running[uid] = trio.CancelScope()
+            if uid not in self._running and self._may_begin(accepted) and not self._is_stopping:
+                self._running[uid] = _RunningCopy(accepted.offerer)
                 self._copier.start_soon(self._copy, accepted)
+
+    def _may_begin(self, accepted: AcceptedStudy) -> bool:
+        """Whether a study may be copied beside the running copies."""
+        least = max(2, self._store.table.least)
+        is_further = self._node not in accepted.holders and len(accepted.holders) >= least
+        if is_further:
+            return len(self._running) < FURTHER_AT_ONCE
+        if any(running.offerer == accepted.offerer for running in self._running.values()):
+            return len(self._running) < COPIES_AT_ONCE
+        return len(self._running) < MAX_RUNNING
 
     async def _copy(self, accepted: AcceptedStudy) -> None:
         uid = accepted.study.study_uid
         try:
-            with self._running[uid]:
+            with self._running[uid].scope:
                 holders = [holder for holder in accepted.holders if holder != self._node]
                 await self._fetch_and_lease(accepted, holders, self._links.transfer)
         except MeshError as fault:
@@ -249,9 +265,9 @@ class CopyMaker(Component):
         """
         uid = offer[0].study_uid
         while (running := self._running.get(uid)) is not None:
-            running.cancel()
+            running.scope.cancel()
             await self._wanted.wait()
-        self._running[uid] = trio.CancelScope()
+        self._running[uid] = _RunningCopy(offerer)
         try:
             (answer,) = await self.answer_offers(offerer, [offer])
             accepted = await self._store.call(self._store.offers.accepted, uid)
@@ -345,7 +361,7 @@ class CopyMaker(Component):
         self._is_stopping = True
         while self._running:
             for running in self._running.values():
-                running.cancel()
+                running.scope.cancel()
             await self._wanted.wait()
         await self._reporter.catch_up()
 

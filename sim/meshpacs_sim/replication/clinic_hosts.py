@@ -32,7 +32,8 @@ The value is that of `node/replication/hourly_contacts.py`.
 """
 
 COPIES_AT_ONCE = 4
-"""Maximum concurrent copies of a node, as in `node/replication/copy_maker.py`."""
+"""Maximum concurrent copies of a node. `node/replication/copy_maker.py` allows as many from one
+offerer, and one more for each other offerer."""
 
 
 class Surroundings(Protocol):

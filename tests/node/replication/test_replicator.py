@@ -559,3 +559,26 @@ async def test_a_failed_copy_is_repeated_as_soon_as_its_holder_is_back(
     bert.control = lambda _: SimpleNamespace(ready_s=back_s, boot=anna.boot)
     await eventually(lambda: len(tried) > 4)
     assert tried[4] - back_s <= copy_maker.POLL_S
+
+
+async def test_one_clinics_slow_copies_do_not_hold_up_another_clinics(
+    copying_nodes, autojump_clock
+):
+    anna, bert, carl = await copying_nodes(3)
+    anna.settings.copies_members = carl.settings.copies_members = ("bert",)
+    copy, slow = bert.fetcher.copy, []
+
+    async def never_end_annas(uid, holders, *rest):
+        if anna.node in holders:
+            slow.append(uid)
+            await trio.sleep_forever()
+        return await copy(uid, holders, *rest)
+
+    bert.fetcher.copy = never_end_annas
+    for number in range(6):
+        anna.take(study(number))
+    await eventually(lambda: len(slow) == copy_maker.COPIES_AT_ONCE)
+    carl.take(study(6))
+    carl.take(study(7))
+    await eventually(lambda: list(carl.counted().values()) == [2, 2])
+    assert len(slow) == copy_maker.COPIES_AT_ONCE
