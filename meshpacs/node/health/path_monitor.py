@@ -83,11 +83,16 @@ class PathMonitor(Component):
     async def survey(
         self, valid_s: float, wait_s: float, *, probes: bool = False
     ) -> dict[NodeId, tuple[NodeId, ...]]:
-        """Like `MemberMonitor.survey`. With `probes`, large packets are tested, too."""
+        """Like `MemberMonitor.survey`. With `probes`, large packets are tested, too.
+
+        Only a survey that accepts no earlier answers makes a split a problem at once. An open page
+        repeats the other kind all day, and so also meets links that are just being dialled again.
+        """
         until_s = trio.current_time() + wait_s
         named = await self._members.survey(valid_s, wait_s)
         seen = await self._members.observe()
-        self._is_split = bool(self._groups(seen))
+        if not valid_s:
+            self._is_split = bool(self._groups(seen))
         with trio.move_on_at(until_s):
             async with trio.open_nursery() as nursery:
                 for node in filter(seen.__contains__, named if probes else ()):

@@ -137,6 +137,17 @@ async def test_the_overlay_has_the_links_of_others_and_shows_a_split(chain):
         assert problem in (await report()).troubles
 
 
+async def test_an_open_page_draws_a_split_but_gives_it_time_to_heal(chain):
+    a, b, c, _ = chain
+    await b.stop()
+    await has_verdict(c, "B", Verdict.STOPPED, absent=True)
+    await has_verdict(a, "B", Verdict.STOPPED, absent=True)
+    view = await a.service.status.overlay(valid_s=120)
+    assert (view.split, view.troubles) == (True, ())
+    await trio.sleep(path_monitor.SPLIT_S)
+    await until(a.service.status.mesh_problems)
+
+
 async def test_a_split_is_found_without_a_command_and_ends_with_its_cause(chain, monkeypatch):
     monkeypatch.setattr(path_monitor, "SPLIT_S", 0)
     a, b, _, _ = chain
