@@ -42,7 +42,7 @@ def limited_search_gaps(found: Json, limit: int) -> list[str]:
 
 def prior_gaps(found: Json) -> list[str]:
     """Say why priors can be missing."""
-    uncovered = found["uncovered" if "uncovered" in found else "missing"]  # 0.5.0 lacks the key
+    uncovered = found["uncovered"]
     gaps = [f"There may be more at {', '.join(uncovered)}."] if uncovered else []
     if why := UNSOUGHT.get(found.get("unsought") or ""):
         gaps.append(why)
@@ -130,7 +130,7 @@ def losses(report: Json | None) -> list[str]:
 
 
 def is_covered(found: Json) -> bool:
-    return bool(found["complete"] or found.get("covered"))  # an older node may still be running
+    return bool(found["complete"] or found["covered"])
 
 
 def missing_answer(member: Json) -> str:

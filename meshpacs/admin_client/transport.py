@@ -154,9 +154,7 @@ class Client:
                 if event["event"] == "error":
                     raise Unavailable(event["what"], event["mend"])
                 yield event
-            # Nodes up to 0.3.0 do not name the last event.
-            last = response.getheader("Last-Event", event["event"])
-            if event["event"] != last or last in ("", "progress", "file"):
+            if event["event"] != response.getheader("Last-Event"):
                 raise _incomplete()
 
     def _document(self, method: str, path: str, body: Json | None, answer_s: float | None) -> Json:

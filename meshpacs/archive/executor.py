@@ -21,7 +21,7 @@ from meshpacs.archive.index.search import Page, Position
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
-from meshpacs.query.matching import has_study_key, recent_keys_matcher
+from meshpacs.query.matching import has_owner_key, has_study_key
 from meshpacs.query.query import Query, Row
 
 T = TypeVar("T")
@@ -153,7 +153,7 @@ class ArchiveExecutor:
         counters: list[Callable[[Collection[str]], int]] = []
         if query.text is not None:
             counters.append(archive.text.prepare_search)
-        elif recent_keys_matcher(query) is not None:
+        elif has_owner_key(query):
             counters.append(archive.count_unfilled)
         if not archive.split_studies.are_parts_separated and has_study_key(query):
             counters.append(archive.split_studies.count_unseparated)

@@ -4,7 +4,7 @@ import re
 import sys
 import warnings
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from io import BytesIO
 from numbers import Integral
@@ -110,12 +110,7 @@ class Node:
 
     def _search(self, body: Json, limit: int | None) -> Json:
         search = all_matches if limit is None else partial(first_matches, limit=int(limit))
-        try:
-            return search(self._client, body | {"without_strangers": True})
-        except LocalFault as error:
-            if not _is_unknown_to_node(error, ["without_strangers"]):
-                raise
-        return search(self._client, body)
+        return search(self._client, body | {"without_strangers": True})
 
     def fetch(
         self, study: str | Dataset, *, progress: Progress | None = None
@@ -142,20 +137,12 @@ class Node:
         return self._instances(study_uid, _part_uids(study))
 
     def _instances(self, study_uid: str, part: dict[str, str]) -> Generator[Dataset, None, None]:
-        """Read a study or its part. A node of 0.8.0 can send only all, so the part is filtered."""
+        """Read a study or its part."""
         is_found = False
-        with ExitStack() as stack:
-            try:
-                files = stack.enter_context(study_files(self._client, study_uid, **part))
-            except LocalFault as error:
-                if not _is_unknown_to_node(error, part):
-                    raise
-                files = stack.enter_context(study_files(self._client, study_uid))
+        with study_files(self._client, study_uid, **part) as files:
             for _, content in files:
-                instance = dcmread(BytesIO(content.read()))
-                if all(instance.get(_PART_KEYS[key]) == uid for key, uid in part.items()):
-                    is_found = True
-                    yield instance
+                is_found = True
+                yield dcmread(BytesIO(content.read()))
         if part and not is_found:
             raise Unavailable(
                 f"This series or image of the study {study_uid} is no longer available.",
@@ -267,11 +254,6 @@ def _check_options(*, level: str, text: object, limit: object) -> None:
 
 def _python_key(keyword: str, value: str) -> str:
     return f"{keyword}={value!r}"
-
-
-def _is_unknown_to_node(error: LocalFault, keys: Iterable[str]) -> bool:
-    """Whether a node of 0.8.0 has refused a request because of one of these newer keys."""
-    return any(f"unknown field `{key}`" in error.what for key in keys)
 
 
 def _part_uids(study: str | Dataset) -> dict[str, str]:

@@ -255,8 +255,8 @@ CHARACTER_SET = 0x0008_0005
 NEVER_MATCHED = frozenset({CHARACTER_SET, TIMEZONE_OFFSET})
 """Attributes that are never matched, as they only describe how to read others (PS3.4 C.2.2.2)."""
 
-SINCE_0_3 = frozenset({0x0010_2297, 0x0010_2298, 0x0010_2299})
-"""Attributes that earlier releases neither index nor match: those of an animal's owner."""
+ANIMAL_OWNER = frozenset({0x0010_2297, 0x0010_2298, 0x0010_2299})
+"""The attributes of an animal's owner."""
 
 AttributeLookup = Callable[[int], Attribute | Element | None]
 """Finds an attribute or element by its tag."""

@@ -175,8 +175,6 @@ def write_ae_registry(file: Path, entries: Iterable[RemoteAe]) -> None:
     for entry in sorted(entries, key=lambda entry: (entry.title, entry.host)):
         text.append("\n[[ae]]\n")
         for name in entry.__struct_fields__:
-            if name == "local_ids" and not entry.local_ids:  # releases before 0.7.0 refuse the key
-                continue
             value = msgspec.json.encode(getattr(entry, name)).decode()
             text.append(f"{name} = {value}\n")
     write_durably(file, "".join(text).encode())

@@ -1,7 +1,7 @@
 """Fuzzy matching of person names (PS3.4 C.2.2.2.1, PS3.18 8.3.4.2), as in the page's search field.
 
 Each word of a key must begin a part of the name, in any order, and Mueller finds Müller. Members
-get wild cards, which all releases understand, and the querying node selects the matches.
+get wild cards, and the querying node selects the matches.
 """
 
 from collections.abc import Sequence

@@ -26,11 +26,11 @@ from decimal import Decimal
 
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
+    ANIMAL_OWNER,
     LEVELS,
     NEVER_MATCHED,
     NUMBER,
     NUMBER_VRS,
-    SINCE_0_3,
     STUDY_INSTANCE_UID,
     TIME_OF_DATE,
     TIMEZONE_OFFSET,
@@ -87,21 +87,17 @@ class Matcher:
         return all(predicate(record) for predicate in self._predicates)
 
 
-def recent_keys_matcher(query: Query) -> Predicate | None:
-    """Build a matcher for just the keys that releases before 0.3.0 ignore.
-
-    Returns None if the query has no such keys.
-    """
-    keys = tuple(key for key in query.keys if key[0] in SINCE_0_3 and not universal(key[1]))
-    return Matcher(replace(query, keys=keys), query.rules).matches if keys else None
+def has_owner_key(query: Query) -> bool:
+    """Whether a query matches an attribute of an animal's owner."""
+    return any(tag in ANIMAL_OWNER and not universal(value) for tag, value in query.keys)
 
 
 def may_be_unindexed(query: Query) -> bool:
     """Whether a query needs data that nodes index in the background.
 
-    That is so if it has a text, a key that was new in 0.3.0, or a study key.
+    That is so if it has a text, a key of an animal's owner, or a study key.
     """
-    return query.text is not None or recent_keys_matcher(query) is not None or has_study_key(query)
+    return query.text is not None or has_owner_key(query) or has_study_key(query)
 
 
 def has_study_key(query: Query) -> bool:

@@ -217,10 +217,7 @@ def exact_values(query: Query, tag: int) -> tuple[str, ...]:
 
 
 def named_by_keys(query: Query) -> tuple[NamedPatient, ...]:
-    """The patient whom the matching keys name, if any.
-
-    Queries of all releases can name a patient this way.
-    """
+    """The patient whom the matching keys name, if any."""
     names = exact_values(query, PATIENT_NAME)
     days = exact_values(query, BIRTH_DATE)
     if len(names) != 1 or len(days) != 1:

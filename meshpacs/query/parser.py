@@ -227,7 +227,7 @@ def _values(known: Attribute | Element, text: str) -> Value:
     if not text:
         return ()
     if known.vr == "CS":
-        text = text.upper()  # members of older versions match capitals only
+        text = text.upper()  # PS3.5 6.2
     if known.vr == "DA":
         text = _DASHED_DAY.sub(r"\1\2\3", text)
     if known.vr in ("CS", "UI"):

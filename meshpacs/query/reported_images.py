@@ -1,6 +1,6 @@
 """Says which instances are images, and which of a study's images a report covers.
 
-A report lists what its signer had in Image Comments, which every release has in its index:
+A report lists what its signer had in Image Comments, which is in the index:
 `Covers 12 images. 456789012345=8 456789012399=4`. Each entry has the end of a Series Instance UID,
 and the number of images in the series that end so. The entries are left out if they do not fit.
 A report without this text covers all images.

@@ -148,7 +148,7 @@ def _keys_of_fields(description: Sequence[str], referrer: Sequence[str]) -> dict
     """The keys for the words in the fields for the description and the referring physician."""
     keys: dict[int, Value] = {}
     if description:
-        # Releases before 0.3.0 compare descriptions with their case (PS3.4 C.2.2.2.1).
+        # Unsorted queries compare descriptions with their case (PS3.4 C.2.2.2.1).
         longest = max(description, key=len)
         cases = longest, longest.lower(), longest.upper(), longest.capitalize()
         keys[DESCRIPTION] = tuple(f"*{spelling}*" for spelling in dict.fromkeys(cases))

@@ -1,7 +1,7 @@
 """Rewrites a text query, as users type and paste it, in the syntax of `text.py`.
 
-Members get the text and parse it themselves. Release 0.3.0 would read `PatientAge:>60` as the age
-60, so the origin sends `PatientAge:61..`, and the syntax on the wire never grows.
+Members get the text and parse it themselves. The origin sends `PatientAge:61..` for
+`PatientAge:>60`, so that the syntax on the wire need not grow with what users type.
 """
 
 import re

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.campaigns.first_release import Clinic
+from tests.campaigns.previous_release import Clinic
 from tests.campaigns.updates import Query, Searcher
 
 

@@ -1,4 +1,4 @@
-"""Updates a mesh of the first release, one clinic after another, while all go on searching.
+"""Updates a mesh of the previous release, one clinic after another, while all go on searching.
 
 Each clinic has its own installation and is updated by the steps of docs/update.md. Answers at the
 others may lack it only while its node is down.
@@ -18,8 +18,8 @@ from meshpacs.node.core.home import Home
 from testbed.nodes import NotHere, ending, up_all, wait_complete
 from tests.campaigns.acknowledged import Acknowledged, StudyFiles, write_study
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome, check_log
-from tests.campaigns.first_release import INTERPRETER, RELEASE, Clinic, install_release
-from tests.releases import PROJECT
+from tests.campaigns.previous_release import INTERPRETER, Clinic, install_release
+from tests.releases import PREVIOUS_RELEASE, PROJECT
 
 NAMES = ("Alster", "Bille", "Dove", "Este", "Fuhle")
 
@@ -118,7 +118,7 @@ def run(_options: argparse.Namespace, context: CampaignContext) -> Outcome:
 
 def _install(context: CampaignContext) -> list[Clinic]:
     """Install the release for each clinic."""
-    context.say(f"installing release {RELEASE} for {len(NAMES)} clinics")
+    context.say(f"installing release {PREVIOUS_RELEASE} for {len(NAMES)} clinics")
     release = install_release()
     clinics = []
     for name in NAMES:
@@ -225,7 +225,7 @@ def _check_archives(
 
 UPDATES = Campaign(
     "update",
-    "Updates five clinics from release 0.1.0, one after another: how long do queries lack each?",
+    "Updates five clinics from the last release, one by one: how long do queries lack each?",
     add_options,
     run,
 )

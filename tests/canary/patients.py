@@ -73,7 +73,6 @@ def plant(patient, owner, other):
     other.post("/v1/fetch", study_uid=uid)
     other.post("/v1/questions/answer", question=question, text=text)
     for clinic in (owner, other):
-        # Release 0.4.0 refuses this. The canary reports a store that stays empty.
         search = json.dumps({"text": f"{patient.name} {patient.born[:4]}-02-03"})
         clinic.request("POST", "/v1/kept", search, {"Content-Type": "application/json"})
         clinic.post(f"/images/{uid}/reports/draft", id="1", editor="1", user="doctor", text=text)

@@ -6,7 +6,6 @@ without further ado. If the canary cannot reach it, the test fails until `except
 """
 
 import os
-import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -293,10 +292,6 @@ def test_the_previous_release_refuses_the_home_or_keeps_its_decisions(tmp_path):
         canary.decide()
         north = canary.north
         wait_until(lambda: canary.decisions() == DECIDED)
-        config = north.home / "config.toml"  # that of an updated home lacks the newer keys
-        newer_keys = "hide_patients|hole_punching|map_advertised_port|matching"
-        newer = rf"(?m)^(({newer_keys}) = .*|\[priors\])$"
-        config.write_text(re.sub(newer, "", config.read_text()))
         for release in (previous, None):
             north.end()
             north.release = release

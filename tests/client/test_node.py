@@ -135,36 +135,6 @@ async def test_matches_have_typed_values_and_make_a_table(mesh):
     assert len(await call(node.find, StudyDate=[date(2024, 1, 30), date(2024, 1, 31)])) == 1
 
 
-@pytest.fixture
-def node_of_0_8(monkeypatch):
-    """Renames the keys that 0.8.0 lacks on their way to the node, which then refuses them."""
-    send = transport.Client._send
-    response = transport.Client._response
-    newer = ("without_strangers", "series_uid", "sop_uid")
-
-    def send_renamed(client, method, path, body, answer_s):
-        if isinstance(body, dict):
-            body = {f"new_{key}" if key in newer else key: value for key, value in body.items()}
-        return send(client, method, path, body, answer_s)
-
-    def response_with_first_names(client, connection):
-        try:
-            return response(client, connection)
-        except LocalFault as error:
-            raise LocalFault(error.what.replace("new_", ""), error.mend) from None
-
-    monkeypatch.setattr(transport.Client, "_send", send_renamed)
-    monkeypatch.setattr(transport.Client, "_response", response_with_first_names)
-
-
-@pytest.mark.usefixtures("node_of_0_8")
-async def test_a_node_of_0_8_still_finds_and_yields_one_series(mesh):
-    node = await client_of(await mesh.founder())
-    await call(node.store, SAMPLES / "98892001")
-    found = await call(node.find, level="series", PatientID="98890234")
-    assert sorted([len(await call(list, await call(node.fetch, one))) for one in found]) == [2, 5]
-
-
 async def test_fetching_a_match_reads_only_its_series_or_image(mesh, monkeypatch):
     node = await client_of(await mesh.founder())
     await call(node.store, SAMPLES / "98892001")

@@ -11,7 +11,7 @@ from meshpacs.common.instances import InstanceEntry, StudyState
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.mesh import pending_query
 from meshpacs.mesh.pending_query import PendingQuery, merge_answers
-from meshpacs.query.query import CompletenessReport, MemberAnswer, Query, Row, Rules, Status
+from meshpacs.query.query import CompletenessReport, MemberAnswer, Query, Row, Status
 from tests.mesh.fakes import ANNA, BERT, Q1, no_holdings
 
 QUERY = Query(Level.STUDY)
@@ -72,17 +72,3 @@ async def test_progress_never_has_more_answers_than_members_asked() -> None:
     pending.add_rows(BERT, (row("2"),))
     progress = pending.progress
     assert (progress.answered, progress.asked, progress.rows) == (2, 2, 2)
-
-
-@pytest.mark.parametrize(("key", "outdated"), [("Muster*", ()), ('""', (BERT,))])
-async def test_a_member_that_ignores_the_owners_key_gives_no_matches(key, outdated) -> None:
-    owner = 0x0010_2297
-    query = Query(Level.STUDY, ((owner, (key,)),), rules=Rules(empty_value=True))
-    pending = PendingQuery(query, 2, no_holdings, dict, lambda: outdated)
-    own = Row(row("1").record | {owner: () if outdated else ("Muster^Eva",)}, ())
-    pending.add_rows(ANNA, (own,))
-    pending.add_rows(BERT, (row("2"),))
-    pending.finish(report(Status.ANSWERED, Status.TRUNCATED))
-    found = await pending.result()
-    assert [match.holders for match in found.matches] == [(ANNA,)]
-    assert [each.status for each in found.report.members] == [Status.ANSWERED, Status.UNSUPPORTED]

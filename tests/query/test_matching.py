@@ -18,7 +18,6 @@ from meshpacs.query.matching import (
     ignored,
     matches,
     may_be_unindexed,
-    recent_keys_matcher,
     search_level,
     universal,
 )
@@ -506,15 +505,6 @@ def test_a_flat_model_matches_every_key_of_its_lexicon() -> None:
     assert found("20240105-20240106", "0900-0800"), "one range from morning to morning"
     assert not found("20240105-20240106", "0900-0600")
     assert not found("20240107", "")
-
-
-def test_answers_of_older_releases_are_matched_only_with_the_keys_that_they_ignore() -> None:
-    name, owner = tag("PatientName"), tag("ResponsiblePerson")
-    matcher = recent_keys_matcher(Query(Level.STUDY, ((name, ("Rex",)), (owner, ("Muster",)))))
-    assert matcher is not None
-    assert matcher({owner: ("Muster",)})
-    assert not matcher({name: ("Rex",), owner: ("Meier",)})
-    assert recent_keys_matcher(Query(Level.STUDY, ((name, ("Rex",)), (owner, ("*",))))) is None
 
 
 def test_only_a_text_a_recent_key_or_a_study_key_may_be_unindexed() -> None:

@@ -575,20 +575,6 @@ def test_a_holder_of_all_instances_decides_against_an_earlier_date_in_a_part():
     assert values(match, "StudyDate") == [("20240115",)]
 
 
-@pytest.mark.parametrize("more", [(), (entry("4"),), (entry("4", modality="SR"),)])
-def test_an_older_holder_is_overruled_unless_it_has_a_further_document(more):
-    found = record(StudyInstanceUID="1")
-    holdings = {(ANNA, "1"): (*IMAGES, REPORT), (BERT, "1"): (*IMAGES, REPORT, *more)}
-    rows = {
-        node: (Row(found, (state(uid, *entries),), additions=1, reported=node == BERT),)
-        for (node, uid), entries in holdings.items()
-    }
-    (match,) = merge(Level.STUDY, rows, holdings)
-    assert match.reported == any(each.modality == "SR" for each in more)
-    (without_lists,) = merge(Level.STUDY, rows, {})
-    assert without_lists.reported == bool(more)
-
-
 @pytest.mark.parametrize(
     ("owned", "need", "more", "merged"),
     [

@@ -1,4 +1,4 @@
-"""Typed text queries are sent in the syntax that release 0.3.0 has."""
+"""Typed text queries are sent in the syntax of `text.py`."""
 
 from contextlib import suppress
 
@@ -48,7 +48,7 @@ from meshpacs.query.typed_text import clean_text, with_text
         ("PatientSex:F,O", "PatientSex:(F OR O)"),
     ],
 )
-def test_what_older_members_would_misread_is_rewritten(typed, sent):
+def test_what_members_would_misread_is_rewritten(typed, sent):
     assert clean_text(typed) == clean_text(sent) == sent
 
 

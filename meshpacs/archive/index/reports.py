@@ -83,11 +83,6 @@ IS_REPORTED = (
 )
 """SQL: a final report covers all images of the study `t`; see `query/reported_images.py`."""
 
-_VERDICT = (
-    f"CASE WHEN NOT ({_may_have(REPORT_MODALITIES)}) THEN NULL WHEN {IS_REPORTED} THEN 1"
-    f" WHEN (SELECT min({_IS_RESULT}) {_DOCUMENTS}) THEN 0 END"
-)
-
 COVERED = f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN (SELECT max({_COVERED}) {_REPORTS}) END"
 """SQL: the number of images that a report of the study `t` covers, if one says so."""
 
@@ -98,7 +93,7 @@ IMAGE_COUNT = (
 """SQL: the number of images of the study `t` that a report would cover."""
 
 READING = (
-    f"{_VERDICT}, CASE WHEN {_may_have(NO_IMAGES)} THEN (SELECT sum(s.instance_count)"  # noqa: S608
+    f"{IS_REPORTED}, CASE WHEN {_may_have(NO_IMAGES)} THEN (SELECT sum(s.instance_count)"  # noqa: S608
     f" FROM series s WHERE s.study = t.study AND ({_is_series_of(NO_IMAGES)})) END,"
     f" {COVERED}"
 )

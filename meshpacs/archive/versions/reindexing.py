@@ -17,7 +17,7 @@ from meshpacs.archive.index.writer import add_to_series, complete_study, remove_
 from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest
-from meshpacs.dataset.attributes import SINCE_0_3, TIMEZONE_OFFSET, Level
+from meshpacs.dataset.attributes import ANIMAL_OWNER, TIMEZONE_OFFSET, Level
 from meshpacs.dataset.byte_stream import file_reader
 
 T = TypeVar("T")
@@ -227,7 +227,7 @@ def fill_new_attributes(storage: Storage) -> bool:
 
 def _fill_study(tx: IndexTransaction, study: int, header: Header) -> None:
     con = tx.con
-    new = {*SINCE_0_3, TIMEZONE_OFFSET}
+    new = {*ANIMAL_OWNER, TIMEZONE_OFFSET}
     found = {tag: value for tag, value in header.record.items() if tag in new and value}
     # The study may have been removed meanwhile, and another one may have its row.
     row = con.execute(

@@ -71,13 +71,12 @@ def count(query: tuple[str, ...], home: Home) -> Output:
 
 def _counted(count: Json) -> str:
     told = f"about {count['patients']} patients" if count["patients"] else "fewer than 10"
-    if count.get("epsilon"):
-        told += f" (95 % within {count['margin']}, epsilon {count['epsilon']:g})"
-    if count.get("is_repeated"):
+    told += f" (95 % within {count['margin']}, epsilon {count['epsilon']:g})"
+    if count["is_repeated"]:
         told += ", as counted earlier this month"
-    if count.get("rare_words"):
+    if count["rare_words"]:
         told += f"; too rare to match: {', '.join(count['rare_words'])}"
-    return told + (", so far: its text index is being filled" if count["is_partial"] else "")
+    return told
 
 
 def _status(source: Json) -> str:

@@ -134,7 +134,7 @@ def overview_lines(view: Json) -> Lines:
 
 
 def _delay_lines(view: Json) -> Lines:
-    limit = view.get("delay_limit", {})  # a running node of 0.8.0 has none
+    limit = view["delay_limit"]
     for direction in ("upload", "download"):
         if bytes_s := limit.get(f"{direction}_bytes_s"):
             yield labels("copies")[f"delay_{direction}"].format(speed=f"{bytes_s / 125_000:.1f}")

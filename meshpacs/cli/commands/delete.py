@@ -111,8 +111,8 @@ def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
         done["erased"] += some["erased"]
         done["waiting"] += some["waiting"]
         done["left"] |= some["left"]
-        done["with_results"] += some.get("with_results", 0)
-        done["unsupporting"] = sorted({*done["unsupporting"], *some.get("unsupporting", ())})
+        done["with_results"] += some["with_results"]
+        done["unsupporting"] = sorted({*done["unsupporting"], *some["unsupporting"]})
     yield Answer(done, incomplete=done["waiting"] or done["left"] or done["unsupporting"])
     yield f"{count_studies(len(done['erased']))} erased." if uids else NONE_EXPIRED
     if done["waiting"]:
@@ -124,6 +124,6 @@ def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
         count = count_studies(done["with_results"])
         yield f"The charts in the practice software keep the links and reports of {count}."
     if names := ", ".join(done["unsupporting"]):
-        yield f"Ask {names} to update: releases before 0.4.0 keep their copies of these studies."
+        yield f"The version at {names} is too old: copies there may stay until it is updated."
     for uid, why in done["left"].items():
         yield f"{uid}: {why}"

@@ -65,7 +65,7 @@ def priors(study_uid: str, home: Home) -> Output:
 
 
 def _certainty(prior: dict[str, Any]) -> str:
-    if prior.get("matching"):  # a node of 0.7.0 lacks the key
+    if prior["matching"]:
         return "same name and birth date"
     return "certain" if prior["relation"] == "same" else str(prior["relation"])
 
@@ -89,7 +89,7 @@ def confirm(study_uid: str, other_uid: str, *, undo: bool, yes: bool, home: Home
 
 
 def _differences(match: dict[str, Any]) -> Iterator[str]:
-    comparison = match.get("comparison", {})  # a node of 0.6.0 sends none
+    comparison = match["comparison"]
     if differences := comparison.get("differences"):
         yield f"They differ in: {', '.join(differences).replace('_', ' ')}."
     if comparison.get("may_be_twin"):

@@ -110,8 +110,8 @@ def _overview(entries: list[Json], *, is_brief: bool) -> Table:
 def _connection(peer: Json, *, is_brief: bool) -> str:
     """The state of the link with a member and its way, or when the member returns."""
     state: str = peer["state"]
-    way = peer.get("connection")  # a node before 0.8.0 reports none
-    back_us = peer.get("expected_back_us") or peer["away_until_us"]
+    way = peer["connection"]
+    back_us = peer["expected_back_us"] or peer["away_until_us"]
     if back_us and peer["verdict"] in ("closed", "away"):
         back = f"back {wording.coming_day(back_us)}"
         return f"linked, {back}" if state == "linked" else back
@@ -146,7 +146,7 @@ def detail_lines(entries: list[Json], troubles: Sequence[Json] = ()) -> Lines:
 
 def _way(peer: Json) -> str:
     """A member's address, or how it is reached if it is not dialled there."""
-    match peer.get("connection"):  # a node before 0.8.0 reports none
+    match peer["connection"]:
         case "punched":
             return "through both routers"
         case "relayed":
@@ -157,8 +157,8 @@ def _way(peer: Json) -> str:
 
 
 def _usual_hours(entries: list[Json]) -> Lines:
-    """Yield the hours by which absences are judged. A node before 0.6.0 reports none."""
-    if not any(peer.get("usual_hours") for peer in entries):
+    """Yield the hours by which absences are judged."""
+    if not any(peer["usual_hours"] for peer in entries):
         return
     listing = Table("Clinic", "Usual hours (learned; local time)", "Expected back")
     for peer in entries:

@@ -26,7 +26,7 @@ def _heading(view: Json) -> str:
     if not kinds or view["status"] in ("preliminary", "withdrawn"):
         kinds.append(view["status"])
     author = view["signer"]
-    if view.get("is_program_result"):  # 0.5.0 lacks the key
+    if view["is_program_result"]:
         kinds = ["program_result"]
         author = view["program"]
     by = filter(None, (author, view["clinic"], view["signed_us"] and clock(view["signed_us"])))

@@ -14,7 +14,7 @@ from meshpacs.admin_client.wording import count_studies
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.node_imports import import_node
 from meshpacs.cli.options import address_options, config_fields, home_option
-from meshpacs.cli.output import Json, Line
+from meshpacs.cli.output import Line
 from meshpacs.cli.typed_options import say_readings
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
@@ -112,7 +112,7 @@ def down(home: Home) -> Output:
     try:
         client = Client(home)
         pid = (home.running() or {}).get("pid")
-        stopping = _request_stop(client)
+        stopping = client.post("/v1/stop", {"wait": True}, answer_s=LAST_COPIES_S)
     except NodeNotRunning:
         stopped = False
     else:
@@ -162,14 +162,6 @@ def restart_node(home: Home) -> None:
                 raise LocalFault(reverted, "The node is running with the previous settings.")
             return
     raise Unavailable(f"The node has not come back within {RESTART_S:.0f} s.", "Its log says why.")
-
-
-def _request_stop(client: Client) -> Json:
-    """Ask the node to stop. After an update, it may still be running an earlier release."""
-    try:
-        return client.post("/v1/stop", {"wait": True}, answer_s=LAST_COPIES_S)
-    except LocalFault:  # releases up to 0.4.0 refuse the key; any other refusal comes again
-        return client.post("/v1/stop")
 
 
 def _wait_for_end(home: Home, pid: int | None) -> None:

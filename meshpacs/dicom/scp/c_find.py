@@ -241,8 +241,7 @@ async def _send_matches(
 def with_issuer(match: Match, result: QueryResult, own: NodeId) -> Record:
     """The match's record, with an issuer for another clinic's Patient ID that has none.
 
-    The issuer is that clinic's name. Releases before 0.3.0 do not name a study's owner; then a
-    holder's name is used.
+    The issuer is that clinic's name. If the study has no single owner, a holder's name is used.
     """
     record = match.record
     if not universal(record.get(ISSUER_OF_PATIENT_ID, ())) or universal(record.get(PATIENT_ID, ())):

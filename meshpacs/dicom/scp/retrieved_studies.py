@@ -332,7 +332,7 @@ async def limit_to_patient(
 ) -> tuple[DeliveryOrder, str]:
     """Check the series of an order to another member, and add their patient to it.
 
-    That member lacks this clinic's decisions about patients, and before 0.6.0 it checks nothing.
+    That member lacks this clinic's decisions about patients.
     While members are missing, only the series that were seen are ordered, and the second value is
     the Error Comment that says so.
 

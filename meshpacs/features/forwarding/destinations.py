@@ -243,7 +243,7 @@ def _batches(round_: Round) -> Iterator[tuple[str, ...]]:
 
 
 async def _deliver(round_: Round, member: NodeId) -> None:
-    """Let the member that shares the AE send. Releases before 0.6.0 report no refusals."""
+    """Let the member that shares the AE send."""
     node = round_.node
     title = round_.rule.to
     name = node.context.name_of(member)

@@ -70,7 +70,7 @@ class ArchivedReports(Component):
             if any(
                 other.uid == report.predecessor and other.is_program_result for other in earlier
             ):
-                # The signer's node has an older release, which takes the result for the report.
+                # The signer's node has taken the result for the report.
                 report = following(report, earlier)
             placed = place(report, earlier, lineage, now_us) if lineage else Placement(report)
             if placed is None or placed.report.uid in entries:

@@ -51,7 +51,7 @@ A longer seed would leave no space for an address.
 SEPARATE_MARK = b"sep"
 """The prefix of the seed in an invite from a separate practice. It leaves 104 random bits.
 
-It is not a field of its own, because older releases would refuse such an invite.
+It is not a field of its own, because release 0.9.0 would refuse such an invite.
 """
 CHECKSUM_BYTES = 4
 

@@ -85,7 +85,7 @@ class KnownRecord(Frozen):
     addresses: tuple[str, ...]
     """Those of the record's addresses that have the form `host:port`.
 
-    Malformed addresses do not invalidate the record, because older releases forward them.
+    Malformed addresses do not invalidate the record, because stored records may have them.
     """
 
     @property

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest, MeshId, NodeId
-from meshpacs.common.members import Member
+from meshpacs.common.members import Member, is_outdated
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.membership import founder_chains, roster_state
 from meshpacs.mesh.membership.grants import Admission, Grant, read_admission, verify_grant
@@ -57,6 +57,8 @@ class Roster:
         The dict is replaced, never changed in place, because other threads read it.
         """
         self._keys: dict[NodeId, Keys] = {}
+        self._heard_versions: dict[NodeId, str] = {}
+        """Versions from handshakes that contradict a node's record, until it has a newer one."""
         self._evaluation: roster_state.RosterEvaluation | None = None
         self._state: roster_state.RosterState | None = None
         self._heads: Heads | None = None
@@ -71,9 +73,13 @@ class Roster:
             self._evaluation = (
                 roster_state.RosterEvaluation(self._items, genesis) if genesis else None
             )
-            self._state = (
-                self._evaluation.state() if self._evaluation else roster_state.RosterState()
-            )
+            state = self._evaluation.state() if self._evaluation else roster_state.RosterState()
+            heard = {
+                node: replace(state.members[node], version=version)
+                for node, version in self._heard_versions.items()
+                if node in state.members
+            }
+            self._state = replace(state, members={**state.members, **heard})
         return self._state
 
     @property
@@ -85,6 +91,13 @@ class Roster:
     def members(self) -> Mapping[NodeId, Member]:
         """The present members, sorted by id."""
         return self.state.members
+
+    def note_version(self, node: NodeId, version: str) -> None:
+        """Note the version in a member's `Hello`: a refused member cannot send its new record."""
+        member = self.members().get(node)
+        if member is not None and member.outdated != is_outdated(version):
+            self._heard_versions[node] = version
+            self._state = None
 
     def exclusion_reason(self, node: NodeId) -> str:
         """Why a node is not a member, as a sentence; empty if it is one."""
@@ -416,6 +429,7 @@ class Roster:
         # Moved to the end, so that the items can be merged again in their order.
         self._items.records.pop(node, None)
         self._items.records[node] = known
+        self._heard_versions.pop(node, None)
         if known.record.issuer != self.issuers.get(node, ""):
             self.issuers = {**self.issuers, node: known.record.issuer}
         lists = known.record.browsers, known.record.blocked

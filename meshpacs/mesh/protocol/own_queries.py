@@ -53,7 +53,6 @@ from meshpacs.query.query import (
     Row,
     Scope,
     Status,
-    guarded,
 )
 
 CACHED_QUERIES = 16
@@ -96,7 +95,6 @@ class OwnQuery(Mutable):
     silent_before: dict[NodeId, None]
     """Members that were silent when the query began."""
     pruned: bool
-    has_text: bool
     cached: CachedAnswers | None
     """The holders' last answers; None unless the query is sorted and its flood is pruned."""
     answers: dict[NodeId, MemberAnswer] = field(default_factory=dict)
@@ -227,7 +225,7 @@ class OwnQueries:
                 budget_ms=budget_us // MILLISECOND,
                 roster_head=self._member_list.head,
                 key_epoch=0,
-                query=guarded(query),
+                query=query,
                 reply_key=keys[0],
                 pruned=pruned,
                 compressed=self._wants_compression(query) or None,
@@ -255,7 +253,6 @@ class OwnQueries:
             reader=AnswerReader(query_id, keys, self._crypto),
             silent_before=self._failure_detector.all_silent(),
             pruned=pruned,
-            has_text=query.text is not None,
             cached=cached,
         )
         self.deadlines.set(query_id, deadline)
@@ -342,10 +339,6 @@ class OwnQueries:
             lost=done.lost,
             unindexed=done.unindexed or 0,
         )
-        # A release without text search omits `unindexed`, and has ignored the text. The status
-        # keeps its rows from being delivered.
-        if query.has_text and done.unindexed is None:
-            answer = replace(answer, status=Status.UNSUPPORTED, rows=0, lost=0)
         return self._account(query, answer, verified.rows)
 
     def add_receipts(

@@ -399,7 +399,7 @@ class ReceivedQueries:
             if (since := self._searches.hung_since) is None:
                 self._answer_store.begin(query_id, evaluation)
                 return effects
-            # A hung archive is sent as FAILED with its duration, which all releases can read.
+            # A hung archive is sent as FAILED with its duration.
             decision = Decision(Status.FAILED, hung_us=now - since)
         return effects + self._answer(query_id, evaluation, decision, (), now)
 

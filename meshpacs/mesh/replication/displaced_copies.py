@@ -88,8 +88,6 @@ class DisplacedCopies:
         self._table = table
         self._spaces: dict[NodeId, Space] = {}
         """Each member's last known space, even if it is off now."""
-        self._own_limits: dict[NodeId, int | None] = {}
-        """The age limits that this node has computed for holders of a release before 0.6.0."""
         self._reported: dict[NodeId, tuple[int, Space]] = {}
         """The time of the last report to each holder, and its answer."""
         self.revision = 0
@@ -105,9 +103,7 @@ class DisplacedCopies:
     def limit_day(self, member: NodeId) -> int | None:
         """The age limit of an always-on member, if one is known."""
         space = self._spaces.get(member)
-        if space is not None and space.limit_day is not None:
-            return space.limit_day
-        return self._own_limits.get(member)
+        return None if space is None else space.limit_day
 
     def clear(self) -> None:
         """Let no copy make way by its age any more, because moves are off."""
@@ -142,9 +138,6 @@ class DisplacedCopies:
         self._spaces[holder] = answer
         self._reported[holder] = (now_s, answer)
         self.revision += 1
-        if answer.excess_bytes is None:  # an older holder: decide as if nobody else had reported
-            answer = AgeReports().answer(self._node, request, answer, now_s)
-            self._own_limits[holder] = answer.limit_day
         excess = 0 if answer.failing else answer.excess_bytes
         before_day = now_s // DAY_S + 1
         if answer.used_bytes <= answer.offered_bytes:  # else a needed copy may wait for the space

@@ -26,7 +26,7 @@ from meshpacs.mesh.membership.authentication import Authenticator
 from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity
 from meshpacs.mesh.protocol.messages import LinkPurpose
-from meshpacs.mesh.transport.handshake import joiner_handshake, member_handshake
+from meshpacs.mesh.transport.handshake import TooOld, joiner_handshake, member_handshake
 from meshpacs.mesh.transport.link import Link
 
 STAGGER_S = 0.25
@@ -135,6 +135,8 @@ class Dialer(Component):
             return await member_handshake(
                 stream, self._authenticator, member.node, purpose, address
             )
+        except TooOld:
+            raise
         except Unavailable as error:
             raise Unavailable(
                 "{address} was reached but does not answer this node.",
@@ -225,6 +227,8 @@ async def dial_invite(invite: Invite, identity: Identity, version: str, further:
     async def handshake(stream: trio.SocketStream, address: str) -> Link:
         try:
             return await joiner_handshake(stream, invite, identity, version, address)
+        except TooOld:
+            raise
         except Unavailable as error:
             raise Unavailable(
                 "{address} was reached but does not respond to this invite.",
@@ -379,14 +383,14 @@ def _cause(error: OSError) -> str:
 
 
 def _combined_error(errors: Sequence[MeshError], name: str) -> MeshError:
-    """Combine the errors of all ways into one. If a wrong node answered, that error wins."""
+    """Combine the errors of all ways into one. The answer of a wrong or outdated node wins."""
     if not errors:
         return Unavailable(
             "No address of {name} is known.",
             "It may still dial this node; otherwise set mesh.advertise there.",
         ).format(name=name)
     for error in errors:
-        if isinstance(error, PeerFault):
+        if isinstance(error, PeerFault | TooOld):
             return error
     remedy = next((error.mend for error in reversed(errors) if error.mend), "")
     kind = RelayBusy if any(isinstance(error, RelayBusy) for error in errors) else Unavailable

@@ -48,7 +48,7 @@ UNLUCKY_FAILURES = 1
 """Failures after which a version of IP that has worked is still preferred."""
 
 IP_VERSIONS = 4, 6
-"""In the order of preference. Releases up to 0.8.0 punch by IPv4 if the relay has it."""
+"""In the order of preference."""
 
 FIRST_PORT = 1024
 

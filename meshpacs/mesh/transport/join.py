@@ -74,18 +74,12 @@ async def request_to_join(
 async def request_roster(link: Link, heads: Heads) -> RosterItems:
     """Request the roster for a node that is already a member. The items are not verified yet.
 
-    A release before 0.8.0 closes the link instead. Its proof of membership is returned then, which
-    is enough to dial it and get the rest by gossip.
-
     Raises:
         Unavailable: the member has refused the request, or the link is lost.
         PeerFault: the answer is invalid.
     """
     await link.send(heads)
-    try:
-        reply = await link.receive()
-    except Unavailable:
-        return link.proof
+    reply = await link.receive()
     _raise_if_refused(reply)
     return await _receive_roster(link, reply)
 

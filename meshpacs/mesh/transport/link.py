@@ -27,7 +27,6 @@ from meshpacs.mesh.protocol.messages import (
     Part,
     Ping,
     Pong,
-    RosterItems,
     Unsupported,
     WantChunks,
 )
@@ -127,8 +126,6 @@ class Link:
         self.address = address
         self.outbound = outbound
         self.invite = invite
-        self.proof = RosterItems()
-        """On a dialled join link, the items by which the peer has proven that it is a member."""
         self.called_through: NodeId | None = None
         """The member through which one side has called the other; None for a dialled link."""
         self.connection = Connection.DIRECT

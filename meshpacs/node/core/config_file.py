@@ -19,7 +19,6 @@ from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.node.core.config import (
     COPIES_LEAST,
     COPIES_MOST,
-    DEFAULTS,
     SETTINGS,
     Config,
     Setting,
@@ -229,8 +228,6 @@ def default_toml(config: Config) -> str:
     ]
     table = ""
     for field, setting in SETTINGS.items():
-        if setting.only_if_set and getattr(config, field) == getattr(DEFAULTS, field):
-            continue
         if setting.table != table:
             table = setting.table
             lines += ["", f"[{table}]"]

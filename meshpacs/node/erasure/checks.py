@@ -46,20 +46,6 @@ def erasure_problems(
             "hidden, and are not deleted.",
             "`meshpacs hold --list` shows the legal holds.",
         ).format(names=names, studies=counted(len(held), "study", "studies"))
-    older = {
-        receipt.name
-        for erasure in applying
-        if erasure.reason == EraseReason.EXPIRED
-        for receipt in erasure.receipts
-        if receipt.state is ReceiptState.UNSUPPORTED
-    }
-    if older:
-        problem = Problem(
-            Health.DEGRADED,
-            "The release at {names} is too old to erase its copies of expired studies.",
-            "Ask that clinic to update. The node then erases them by itself.",
-        ).format(names=", ".join(sorted(older)))
-        yield from kinds.mark(ProblemKind.OLD_HOLDER, [problem])
     yield from _shown_parts(applying, own, now_us)
     yield from _unfinished(applying, own, away, now_us, kinds)
 

@@ -442,7 +442,7 @@ class ErasedCopies(Component):
 
         roots = await self._context.executor.read(restricted)
         for owner in {self._ownership.owner_of(note.by) for note in restrictions}:
-            roots -= await self._hidden_copies.held_by(owner, study_uid, roots) or set()
+            roots -= await self._hidden_copies.held_by(owner, study_uid, roots)
         return roots
 
     async def _offsets(self) -> list[Micros]:

@@ -18,8 +18,8 @@ RECEIPTS = {
     "heard": "No copy reported by {names}.",
     "open": "No answer yet from {names}.",
     "unsupported": (
-        "Ask {names} to update, or to delete the copy: that version does not support this kind of "
-        "erasure."
+        "The version at {names} is too old, so copies there may still be shown. Ask for an update "
+        "of meshpacs there, which then applies this decision."
     ),
 }
 

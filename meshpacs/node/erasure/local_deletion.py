@@ -120,7 +120,7 @@ class LocalDeletion(Component):
         for holder in sorted(held.keys() - {self._context.node}):
             asked = open_roots.intersection(entry.root for entry in held[holder])
             good = await self._verified_by(holder, study_uid, asked)
-            bad = set() if good is None else asked - good
+            bad = asked - good
             held[holder] = tuple(entry for entry in held[holder] if entry.root not in bad)
             open_roots -= asked - bad
         return replace(holdings, held={holder: some for holder, some in held.items() if some})

@@ -13,7 +13,7 @@ def overlay_of(
 ) -> OverlayView:
     """Merge the members' neighbour lists.
 
-    `named` has none for absent members and older releases.
+    `named` has none for absent members.
     """
     names = {own: name} | {peer.node: peer.name for peer in peers}
     off = {p.node for p in peers if p.state in (PeerState.UNREACHABLE, PeerState.SUSPENDED)}

@@ -25,7 +25,6 @@ from meshpacs.mesh.protocol.messages import (
     DialResult,
     Echo,
     LinkPurpose,
-    Unsupported,
 )
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.mesh.transport.link import Link, unexpected_message
@@ -82,7 +81,7 @@ class Path(Mutable):
     """Why the probe has ended early."""
     round_trip_us: Micros | None = None
     offset_us: Micros | None = None
-    """The member's clock minus this node's. None for older releases, which send no `Echo`."""
+    """The member's clock minus this node's."""
 
 
 class PathProber(Component):
@@ -103,10 +102,9 @@ class PathProber(Component):
                 probe = _Probe(self._context, node, path, stack)
                 spare = _Probe(self._context, node, path, spare_stack)
                 await probe.test_small()
-                is_current = path.offset_us is not None
-                if dial_back and is_current:
+                if dial_back:
                     await probe.ask_dial_back()
-                directions = (path.out, path.back) if is_current else (path.out,)
+                directions = path.out, path.back
                 # Before any large packet: an ICMP message about one direction lowers the segment
                 # size of later links, and so hides a fault of the other for some minutes.
                 await spare.open()
@@ -258,14 +256,11 @@ class _Probe(Component):
         sent = size if direction is self._path.out else 0
         began_s = trio.current_time()
         with trio.move_on_after(limit_s):
-            await link.send(AskEcho(bytes(sent), size - sent, self._has_lost))
-            answer = await link.receive()
+            answer = await request(link, AskEcho(bytes(sent), size - sent, self._has_lost), Echo)
             took_s = trio.current_time() - began_s
-            if isinstance(answer, Echo) and not size:
+            if not size:
                 wall_us = answer.wall_us + round(took_s / 2 * SECOND)
                 self._path.offset_us = wall_us - self._context.clock.wall()
-            elif not isinstance(answer, Echo | Unsupported):  # any reply proves the path
-                raise unexpected_message(answer)
             return took_s
         await self._close()
         return None

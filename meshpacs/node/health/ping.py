@@ -62,14 +62,10 @@ class Pinger(Component):
         path.out.dial = next(iter(dials), None)
         had_lost = self._paths.has_just_lost_packets(node)
         self._paths.note(node, path, is_asked=True)
-        offset_us = path.offset_us
-        seen = (await self._members.observe()).get(node)
-        if offset_us is None and path.round_trip_us and seen:  # an older release
-            offset_us = seen.offset_us
         through = path.link.called_through if path.link else None
         relay = context.name_of(through) if through else ""
         own_name = names.get(context.node, context.config.config.name)
-        view = report(replace(member, name=names[node]), own_name, path, offset_us, relay)
+        view = report(replace(member, name=names[node]), own_name, path, relay)
         if view.connection is Connection.RELAYED and self._punches.has_just_failed(node):
             failure = phrase("Hole punching has failed: a router or firewall does not allow it.")
             # Without relays, it has an open port already, and the failed step has the remedy.
@@ -91,10 +87,11 @@ class _Result(Frozen):
     problem: Problem | None = None
 
 
-def report(member: Member, own: str, path: Path, offset_us: Micros | None, relay: str) -> PingView:
+def report(member: Member, own: str, path: Path, relay: str) -> PingView:
     """Turn the measurements into steps, in the order in which they depend on each other."""
     name = member.name
     link = path.link
+    offset_us = path.offset_us
     out = dict(_steps(path.out, path, offset_us, own, name))
     back = dict(_steps(path.back, path, offset_us and -offset_us, name, own))
     if path.error is not None and not any(r.problem for r in (*out.values(), *back.values())):
@@ -248,6 +245,3 @@ def _notes(member: Member, path: Path, route: Route | None, relay: str) -> Itera
         yield phrase("The connection goes straight through both routers.")
     elif route is Route.RELAYED:
         yield phrase("The connection is relayed by {relay}.", relay=relay)
-    if path.round_trip_us is not None and path.offset_us is None:
-        older = phrase("{name} runs version {version}.", name=name, version=member.version)
-        yield joined(older, phrase("The direction from there can be tested from 0.5.0 on."))

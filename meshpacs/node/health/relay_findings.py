@@ -55,7 +55,8 @@ def _unreachable(
     relay: PeerView, behind: Sequence[PeerView], seen: Mapping[NodeId, Observation]
 ) -> Problem:
     """A relay's own finding, extended. It keeps its identity, so that one outage is one alert."""
-    error = seen[relay.node].dial_error
+    is_outdated = relay.verdict is Verdict.TOO_OLD
+    error = None if is_outdated else seen[relay.node].dial_error
     what = [relay.finding.what]
     if error is not None and error.what not in relay.finding.what:
         what.append(error.what)
@@ -68,7 +69,8 @@ def _unreachable(
                 names=names,
             )
         )
-    return Problem(Health.DEGRADED, joined(*what), _remedy(relay, error))
+    remedy = relay.finding.mend if is_outdated else _remedy(relay, error)
+    return Problem(Health.DEGRADED, joined(*what), remedy)
 
 
 def _remedy(relay: PeerView, error: MeshError | None) -> str:

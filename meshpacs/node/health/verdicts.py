@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import HOUR_S, SECOND, Micros, NodeId
-from meshpacs.common.members import Member
+from meshpacs.common.members import OLDEST_RELEASE, Member
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.problems import NO_ACTION, Health, Problem
 from meshpacs.common.structs import Frozen
@@ -130,6 +130,8 @@ def judge(
     # The first case that applies gives the verdict.
     if suspended:
         verdict = Verdict.SUSPENDED
+    elif member.outdated:  # before its absence, which the refusal of its links causes
+        verdict = Verdict.TOO_OLD
     elif twice_at is not None and not is_absent:
         return Verdict.RUNS_TWICE, runs_twice(member.name, twice_at)
     elif seen.condition in _UNWELL:
@@ -146,8 +148,6 @@ def judge(
         return Verdict.NO_TRANSFERS, _no_transfers(member.name, blockage)
     elif seen.unstable_us:
         return Verdict.UNSTABLE, _unstable(member.name, seen, now_us)
-    elif member.outdated:
-        verdict = Verdict.TOO_OLD
     else:
         verdict = Verdict.RELAYED if relays else Verdict.ONLINE
 
@@ -327,10 +327,12 @@ def _finding(
             "If it is back early, 'meshpacs away --off' there withdraws this.",
         ).format(name=name, day=day_of(min(member.away_until_s * SECOND, _LATEST_US))),
         Verdict.TOO_OLD: lambda: Problem(
-            Health.FINE,
-            "{name} runs version {version}, which is too old for some features.",
-            "Ask that clinic to update.",
-        ).format(name=name, version=member.version),
+            Health.DEGRADED,
+            "{name} runs version {version}, which is too old: this node links only with {oldest} "
+            "and later. Its studies may be out of reach, and it may miss erasures and "
+            "restrictions.",
+            "Ask that clinic to update meshpacs; `meshpacs help update` has the steps.",
+        ).format(name=name, version=member.version, oldest=OLDEST_RELEASE),
         Verdict.STOPPED: lambda: Problem(
             Health.DEGRADED,
             "{name} cannot be reached: its node was shut down cleanly, and has been off since "

@@ -44,7 +44,7 @@ DESCRIBING_COLUMNS = ("description", "referrer")
 """The orders in which a position has the value of one of the `DESCRIBING_KEYS`."""
 
 NOBODY = ("00010102",)
-"""A birth date that nobody has, so that older releases find nothing. A stranger replaces it."""
+"""A birth date that nobody has, as the placeholder that a stranger replaces."""
 
 _LENGTH_BYTES = 4
 

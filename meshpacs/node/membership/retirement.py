@@ -14,7 +14,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.membership.founder_chains import Retire
 from meshpacs.mesh.protocol.messages import AskUnreleased, Unreleased
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.core.member_requests import ask_members, request
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.views import DepartureView
 
@@ -57,18 +57,17 @@ class Retirement:
 
     async def _unreleased_at(self, node: NodeId) -> Unreleased | None:
         """The number of a member's unreleased studies; None if it does not answer."""
+        if node not in self._context.other_archives():
+            return Unreleased(0)
         answers = await ask_members(
             self._context.connections,
-            {node}.intersection(self._context.other_archives()),
+            [node],
             lambda link: request(link, AskUnreleased(), Unreleased),
             COUNT_S,
             "unreleased_studies_unheard",
         )
-        answer = answers.get(node, NoAnswer.UNSUPPORTED)
-        if isinstance(answer, Unreleased):
-            return answer
-        # A release that does not know the request cannot migrate, so nothing is unreleased.
-        return Unreleased(0) if answer is NoAnswer.UNSUPPORTED else None
+        answer = answers[node]
+        return answer if isinstance(answer, Unreleased) else None
 
     async def retire(self, who: str, *, confirmed: bool) -> DepartureView:
         """Retire a member, if `confirmed`, and list the studies that only it has.

@@ -126,7 +126,7 @@ async def find_timelines(
     """The timelines of several people, with the same few queries.
 
     Members are asked by Patient ID and by birth date, and names are compared here. So all spellings
-    are found, even at clinics with an older release. Separate practices also get the names.
+    are found. Separate practices also get the names.
     """
     return await _find_timelines(patients, await patients.with_all_names(people), not_asked)
 

@@ -22,7 +22,7 @@ from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import Manifest, StudyManifests
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.member_requests import NoAnswer, ask_members
+from meshpacs.node.core.member_requests import ask_members
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.repair.manifest_recovery import received_manifests
@@ -124,7 +124,7 @@ class OwnStudies(Component):
         connections = self._context.connections
         members = self._context.other_archives()
         asked = await ask_members(connections, members, ask, inf, "own_studies_not_compared")
-        unheard.update(n for n, why in asked.items() if why and why is not NoAnswer.UNSUPPORTED)
+        unheard.update(n for n, why in asked.items() if why)
         await self._note_unlisted({holder for _, holder in unlisted}, unheard)
         name_of = self._context.name_of
         return OwnStudiesView(

@@ -50,7 +50,7 @@ class OfferCheck(Component):
         )  # fmt: skip
         if Offered(offered=True) in answers.values():
             return True
-        # An older coordinator cannot say it, nor one that is off. Browsing is enough then.
+        # A coordinator that is off cannot say it. Browsing is enough then.
         is_unknown = any(isinstance(answer, NoAnswer) for answer in answers.values())
         limits = access.lists.limits(member)
         return is_unknown and (limits is None or owners <= limits.open_origins)

@@ -22,7 +22,7 @@ class StudyRules(Frozen, kw_only=True):
     """The given lost studies that are neither back in the archive nor erased."""
     sign: Callable[[str], object]
     """Signs this node's manifest of a study, which proves what it has received."""
-    verified_by: Callable[[NodeId, str, Collection[Digest]], Awaitable[Collection[Digest] | None]]
+    verified_by: Callable[[NodeId, str, Collection[Digest]], Awaitable[Collection[Digest]]]
     """Async: has a member verify contents, and returns the intact ones; None if it cannot."""
 
     def must_stay(self, study_uid: str) -> bool:

@@ -14,7 +14,7 @@ class CopyMemberView(Frozen):
     node: NodeId
     name: str
     takes_part: bool
-    """Whether the member gives and takes copies; a node of an older release does not."""
+    """Whether the member gives and takes copies."""
     gone: bool
     absent_hours: int
     """Hours of its usual online time that the member has missed since it was last online."""

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from meshpacs.common.phrases import naming, phrase
-from meshpacs.node.erasure.findings import forwarding_findings, laboratory_findings
+from meshpacs.node.erasure.findings import RECEIPTS, forwarding_findings, laboratory_findings
 from meshpacs.node.restrictions.views import ConsentView, RestrictionView
 
 
@@ -53,9 +53,7 @@ def restriction_findings(view: RestrictionView) -> Iterator[str]:
         "No answer from {names}. Further studies of yours there are restricted once it answers.",
         (name for name in view.unheard if name not in view.waiting),
     )
-    yield from naming(
-        "Ask these clinics to update, and to delete their copies: {names}.", view.unsupporting
-    )
+    yield from naming(RECEIPTS["unsupported"], view.unsupporting)
     shown = "Also received, and still shown, by {names}. Ask them to restrict the patient, too."
     yield from naming(shown, view.other_owners)
     if view.other_owners:

@@ -50,12 +50,13 @@ class RestrictionReports(Component):
             lambda: [self._view(entry, studies[entry.patient], coverage) for entry in entries]
         )
         forwarded_to = self._erasures.decisions.forwarded_to
+        outdated = set(self._context.outdated_archives())
         return tuple(
             [
                 replace(
                     await self._with_receipts(view, studies[entry.patient]),
                     linked=tuple(linked.get(entry.patient, ())),
-                    unheard=self._names(unheard.get(entry.patient, ())),
+                    unheard=self._names(set(unheard.get(entry.patient, ())) - outdated),
                     forwarded_to=await forwarded_to(studies[entry.patient]),
                 )
                 for entry, view in zip(entries, views, strict=True)
@@ -157,10 +158,10 @@ class RestrictionReports(Component):
         owners = (*showing, *view.restricting_owners)
         hidden = []
         waiting = []
-        unsupporting = []
+        unsupporting = set(self._names(self._context.outdated_archives()))
         for name, found in sorted(states.items()):
-            if ReceiptState.UNSUPPORTED in found:
-                unsupporting.append(name)
+            if name in unsupporting or ReceiptState.UNSUPPORTED in found:
+                unsupporting.add(name)
             elif found & {ReceiptState.OPEN, ReceiptState.POSTPONED}:
                 waiting.append(name)
             elif found - {ReceiptState.HEARD} and name not in owners:
@@ -172,7 +173,7 @@ class RestrictionReports(Component):
             laboratories=Laboratories.union(note.laboratories for note in notes),
             deleted=tuple(name for name in hidden if ReceiptState.HIDDEN not in states[name]),
             waiting=tuple(waiting),
-            unsupporting=tuple(unsupporting),
+            unsupporting=tuple(sorted(unsupporting)),
         )
 
     def _names(self, nodes: Iterable[NodeId]) -> tuple[str, ...]:

@@ -114,7 +114,6 @@ class SharedStudy:
         if (refusal := await self._refuse(viewing)) is not None:
             return refusal
         body = msgspec.json.decode(await request.body(), type=dict[str, str])
-        # Pages of an older meeting place do not choose a secret, but take the one in the answer.
         secret = body.get("resume") or secrets.token_urlsafe(16)
         state = await self._shares.open(viewing.share, body.get("code", ""), secret)
         if state is not ShareState.OPEN:

@@ -440,8 +440,6 @@ def test_copies_names_the_direction_that_the_delay_limits_and_its_speed() -> Non
     lines = [line for line in copies.overview_lines(view) if isinstance(line, str)]
     (added,) = {*lines} - {*usual}
     assert "delay limits the download of copies and prefetches to 1.9 Mbit/s" in added
-    del view["delay_limit"]  # as a node of 0.8.0 answers
-    assert [line for line in copies.overview_lines(view) if isinstance(line, str)] == usual
 
 
 def test_copies_of_one_study_are_shown_with_what_is_planned(node: Served) -> None:
@@ -530,19 +528,6 @@ def test_down_waits_until_the_node_has_stopped(node: Served) -> None:
     result = node.run("down", "--json")
     assert json.loads(result.stdout) == {"stopped": True, "pid": 1, "uncopied": 2}
     assert "No node is running" in node.run("down").stdout
-
-
-def test_down_stops_a_release_that_cannot_wait_for_copies(
-    node: Served, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def post(_client: object, _path: str, body: object = None, **_: object) -> object:
-        if body:
-            raise LocalFault("The request has an unknown key.")
-        node.home.running_file.unlink()
-        return {"stopping": True}
-
-    monkeypatch.setattr("meshpacs.admin_client.transport.Client.post", post)
-    assert node.run("down").stdout == "Stopped.\n"
 
 
 def test_down_reports_a_node_that_does_not_stop(
@@ -717,7 +702,7 @@ def test_erase_says_what_happens_and_asks_for_confirmation(node: Served) -> None
         "3 instances can be erased, 1.0 MB.", "1 instance also received at West",
         "Muster, Eva, Patient ID 4711",
         "Copies at Süd.", "No answer from Nord. They erase their copies when they are back.",
-        "Ask Süd to update, or to delete the copy",
+        "The version at Süd is too old",
     ):  # fmt: skip
         assert words in declined.stderr, words
     erased = node.run("erase", "1.2.3", "--reason", "faulty", "--yes")

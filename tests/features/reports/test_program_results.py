@@ -130,12 +130,11 @@ async def test_a_stored_document_keeps_its_status_in_any_index_and_clinic(mesh, 
 
 
 @pytest.mark.expensive
-async def test_the_owners_verdict_counts_before_an_older_holders(mesh, nord, tmp_path):
+async def test_an_updated_holder_takes_the_owners_verdict_from_its_manifest(mesh, nord, tmp_path):
     await nord.take_in(tmp_path / "in", analysed("1.1"))
     sued = await mesh.member("Sued", nord)
     with patch.object(added_series, "mark_results"):  # as before 0.6.0
         await sued.fetch("1.1")
-    await check(nord, tmp_path / "web", unread=["1.1"])
     (manifest,) = sued.service.manifest_store.stored("1.1")
     assert (len(manifest.results), manifest.additions) == (1, ()), "browsers cannot read nil"
 

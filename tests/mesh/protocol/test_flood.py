@@ -164,12 +164,13 @@ def test_queries_are_forwarded_only_between_nodes_whose_roles_allow_it() -> None
 
 
 @pytest.mark.parametrize("role", [Role.RELAY, Role.CUSTODIAN])
-def test_a_relay_gets_no_query_but_may_forward_that_of_an_older_release(role: Role) -> None:
-    relays = {node: Member(node, "r", role) for node in (ANNA, BERT)}
-    harness = Harness((ANNA, BERT, CARL), {**EVERYBODY, **relays})
+def test_a_relay_gets_no_query_and_forwards_none(role: Role) -> None:
+    harness = Harness((ANNA, BERT, CARL), {**EVERYBODY, BERT: Member(BERT, "r", role)})
     effects = harness.engine.receive(ANNA, harness.ask(DORA, 1), NOW)
     assert only(Ask, sent(effects, CARL))
     assert sent(effects, BERT) == []
+    effects = harness.engine.receive(BERT, harness.ask(DORA, 2, counter=2), NOW)
+    assert sent(effects, CARL) == sent(effects, ANNA) == []
 
 
 def test_a_relay_forwards_without_answering() -> None:

@@ -19,7 +19,7 @@ def hung():
     return harness, engine, first
 
 
-def test_a_member_is_answered_at_once_in_a_way_that_older_releases_read():
+def test_a_member_is_answered_at_once_while_the_archive_hangs():
     harness, engine, _ = hung()
     effects = engine.receive(ANNA, harness.recall(ANNA, 1), LATE, direct=True)
     done, _ = harness.opened(ANNA, only(Part, sent(effects)))

@@ -20,7 +20,7 @@ from meshpacs.mesh.protocol.effects import (
 from meshpacs.mesh.protocol.messages import Ask, Cancel, Closed, Got, Part, Ping, Pong, Recall
 from meshpacs.mesh.protocol.own_queries import ask_body_of
 from meshpacs.mesh.protocol.settings import Settings
-from meshpacs.query.query import Ball, Everyone, Query, Scope, Status, unguarded
+from meshpacs.query.query import Ball, Everyone, Query, Scope, Status
 from tests.mesh.protocol.engine_harness import (
     ANNA,
     BERT,
@@ -665,20 +665,15 @@ def test_an_answer_of_a_node_that_is_not_a_member_is_reported() -> None:
     assert only(ReportFault, effects)
 
 
-@pytest.mark.parametrize("keys", [(), ((0x0020_000D, ("1.2.3",)),)])
-def test_a_member_that_has_ignored_a_text_is_unsupported_and_adds_no_row(keys) -> None:
-    harness, query = Harness((ANNA, BERT)), Query(Level.STUDY, keys, text="lung")
+def test_a_text_query_leaves_unchanged_and_its_report_counts_unindexed_studies() -> None:
+    harness, query = Harness((ANNA, BERT)), Query(Level.STUDY, text="lung")
     query_id, effects = harness.engine.ask(query, Ball(1), NOW)
-    assert only(SearchLocal, effects).query == query
     asks = {peer: only(Ask, sent(effects, peer)) for peer in (ANNA, BERT)}
-    on_wire = ask_body_of(asks[ANNA].body).query
-    assert on_wire.keys == (keys or ((0x0020_000D, ("2.25.0.0",)),))
-    assert unguarded(on_wire) == query
+    assert ask_body_of(asks[ANNA].body).query == query
     effects = harness.engine.local_found(query_id, (), NOW)
     for peer, changes in ((ANNA, {}), (BERT, {"unindexed": 2})):
         (part,) = harness.answer(peer, asks[peer], (ROW,), changes=changes)
         for message in (Part(asks[peer].token, part), Closed(asks[peer].token)):
             effects += harness.engine.receive(peer, message, NOW)
     members = {each.node: (each.status, each.unindexed) for each in final(effects).members}
-    assert (members[ANNA], members[BERT]) == ((Status.UNSUPPORTED, 0), (Status.ANSWERED, 2))
-    assert [each.holder for each in effects if isinstance(each, DeliverRows)] == [ME, BERT]
+    assert (members[ANNA], members[BERT]) == ((Status.ANSWERED, 0), (Status.ANSWERED, 2))

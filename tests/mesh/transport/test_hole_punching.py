@@ -251,8 +251,10 @@ async def test_each_of_the_three_nodes_can_turn_it_off(members: Members, routers
     assert routers.dials == 0
 
 
-@pytest.mark.parametrize("punches", [None, True], ids=["older caller", "newer caller"])
-async def test_a_relay_does_not_name_the_address_of_an_older_member(members: Members, punches):
+@pytest.mark.parametrize("punches", [None, True], ids=["caller does not", "caller does"])
+async def test_a_relay_does_not_name_the_address_of_a_member_that_does_not_punch(
+    members: Members, punches
+):
     waiting = await members.dial_relay(EAST)
     await waiting.send(AwaitCalls())
     await waiting.receive()

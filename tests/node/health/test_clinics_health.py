@@ -218,15 +218,6 @@ def test_problems_are_sent_at_once_figures_hourly_and_the_same_report_seldom():
         assert not after_s or not is_due(report, sent, after_s - 1)
 
 
-async def test_an_older_release_that_is_shut_down_is_off(pair):
-    north, south = pair
-    north.service.clinics._reports = lambda _: False
-    await has_verdict(north, "South", Verdict.ONLINE)
-    await is_known(north, south, ReportState.OLDER)
-    await south.stop()
-    assert (await is_known(north, south, ReportState.OFF)).level is None
-
-
 @pytest.mark.parametrize("is_restricted", [False, True])
 async def test_a_lost_study_is_not_only_there(mesh, tmp_path, is_restricted):
     north = await mesh.founder("North", **COPYING)

@@ -24,7 +24,7 @@ def test_a_link_that_one_side_sees_joins_no_components(capsys):
     assert "Only B sees its link with C." in out
 
 
-def test_older_releases_may_join_what_looks_split():
+def test_members_without_a_list_may_join_what_looks_split():
     view = overlay(A="B", D="C")
     assert (view.unlisted, view.one_sided, view.split) == ((b"B", b"C"), (), False)
     assert overlay(A="B", D="").split

@@ -8,9 +8,6 @@ import trio
 from meshpacs.cli.commands.ping import ping_lines
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND
-from meshpacs.mesh.protocol import codec
-from meshpacs.mesh.protocol.messages import AskEcho
-from meshpacs.mesh.transport import link
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.health import path_probe
 from meshpacs.node.health.outages import DROPOUTS
@@ -89,18 +86,6 @@ async def test_ping_names_small_packets_that_get_no_answer(clinics, monkeypatch)
     monkeypatch.setattr(path_probe, "STEP_S", 1)
     drop_large_packets(monkeypatch, east, most_bytes=-1)
     assert (await north.service.pinger.ping("East")).failed.step is Step.SMALL
-
-
-async def test_an_older_release_is_tested_in_one_direction(clinics, monkeypatch):
-    def decode(payload):
-        if payload[0] == AskEcho.TYPE:
-            raise codec.UnknownType(AskEcho.TYPE)
-        return codec.decode(payload)
-
-    monkeypatch.setattr(link, "decode", decode)
-    view = await clinics[0].service.pinger.ping("East")
-    assert (view.failed, view.bytes_in_per_s) == (None, None)
-    assert view.bytes_out_per_s
 
 
 async def test_a_failed_transfer_reveals_lost_packets_once_at_each_clinic(clinics, monkeypatch):

@@ -121,9 +121,9 @@ async def _cause(verdict, nord, sued, patch, released):
     ("verdict", "level"),
     sampled_rows(
         [
-            *((each, Health.FINE) for each in ("online", "closed", "away", "relayed", "too_old")),
+            *((each, Health.FINE) for each in ("online", "closed", "away", "relayed")),
             *((each, Health.DEGRADED) for each in ("stopped", "silent", "hung", "wrong_clock")),
-            *((each, Health.DEGRADED) for each in ("disk_full", "disk_failed")),
+            *((each, Health.DEGRADED) for each in ("disk_full", "disk_failed", "too_old")),
             *((each, Health.DEGRADED) for each in ("no_transfers", "unstable", "runs_twice")),
         ],
         every=3,

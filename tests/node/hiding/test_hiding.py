@@ -130,13 +130,11 @@ async def test_a_secret_key_below_the_level_is_reported(clinics):
     assert (uids(found), status(found, south)) == ([], Status.UNSUPPORTED)
 
 
-async def test_an_older_member_is_unsupported_and_is_not_dialled(clinics, exchanges, monkeypatch):
+async def test_an_outdated_stranger_is_unsupported(clinics, monkeypatch):
     north, south, _ = clinics
-    is_new = property(lambda member: member.name != "South")
-    monkeypatch.setattr(members.Member, "answers_hidden_queries", is_new)
+    monkeypatch.setattr(members.Member, "outdated", property(lambda member: member.name == "South"))
     found = await search(north, *ANNA)
     assert (status(found, south), found.report.covered) == (Status.UNSUPPORTED, False)
-    assert not exchanges
 
 
 async def test_a_truncated_answer_stays_so_although_no_row_matches(clinics):

@@ -97,7 +97,7 @@ class CopyingNode(FetchNode):
             name_of=lambda node: self.nodes.names()[node],
             own_allowed_holders=self.allowed_holders,
             other_archives=lambda: [node for node in self.nodes.members() if node != self.node],
-            outdated_members=set,
+            outdated_archives=list,
             is_shut_out=lambda *_: False,
             archive=self.archive,
             executor=ArchiveExecutor(self.archive),

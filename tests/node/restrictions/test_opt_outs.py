@@ -42,12 +42,12 @@ async def test_an_opt_out_may_name_the_issuer_that_a_search_shows(nord):
     assert set(nord.service.recipients.kept_from_research()) == {SECOND}
 
 
-async def test_an_opt_out_names_absent_and_older_clinics(nord, monkeypatch):
+async def test_an_opt_out_names_absent_and_outdated_clinics(nord, monkeypatch):
     await (await nord.mesh.member("Sued", nord)).stop()
     await nord.service.opt_outs.add([SEVEN])
     (view,) = await nord.service.collections.status.opt_outs()
     assert (view.waiting, view.unsupporting) == (("Sued",), ())
-    monkeypatch.setattr("meshpacs.common.members.Member.obeys_opt_outs", False)
+    monkeypatch.setattr("meshpacs.common.members.Member.outdated", True)
     (view,) = await nord.service.collections.status.opt_outs()
     assert (view.waiting, view.unsupporting) == ((), ("Sued",))
 

@@ -119,25 +119,6 @@ async def test_pages_are_full_although_members_send_studies_that_the_text_leaves
 
 
 @pytest.mark.expensive
-async def test_a_release_that_cannot_sort_is_asked_for_the_days_of_the_page_or_named(clinics):
-    nord, west = clinics
-    search = west.context.archive.search
-    west.context.archive.search = lambda query, withheld: search(
-        replace(query, order=None, limit=8), withheld
-    )
-    newest = Order("date", descending=True, count=3)
-    pages = await _pages(nord, newest)
-    assert [match.record[0x0020_000D][0] for match in _listed(pages[:2])] == [
-        f"1.{number}" for number in range(23, 17, -1)
-    ]
-    assert pages[0].missing == ()
-    first, *_ = await _pages(nord, replace(newest, column="patient"))
-    assert [(each.node, each.status) for each in first.missing] == [
-        (west.context.node, Status.TRUNCATED)
-    ]
-
-
-@pytest.mark.expensive
 async def test_the_list_follows_updates_corrections_restrictions_and_deletions(clinics):
     nord, west = clinics
     await west.stop()

@@ -14,10 +14,10 @@ class CountView(Frozen):
     left: int = 0
     """The counts that the asker has left this month."""
     is_partial: bool = False
-    """Whether the clinic's text index is still being filled."""
+    """Always false: a clinic refuses to count while its text index is being filled."""
     reason: str = ""
     epsilon: float | None = None
-    """The count's ε. This and `margin` are None if the clinic runs 0.3.0."""
+    """The count's ε. This and `margin` are None if the clinic has not answered."""
     margin: int | None = None
     """The bound within which the noise stays in 95 % of counts."""
     rare_words: tuple[str, ...] = ()

@@ -64,7 +64,7 @@ A large mesh waits one second for every two members.
 """
 
 NEXT_PAGES = 5
-"""Pages of a list in which the next unread study is sought. Members before 0.6.0 send priors."""
+"""Pages of a list in which the next unread study is sought."""
 
 LAST_LIST = "last"
 """The name under which a session keeps its last search. `base.html` links to it."""

@@ -89,7 +89,7 @@ async function renderedReport({ instance, person }, { reports, study, texts }) {
   return element("div", [reports[at], ...addenda].flatMap(nodesOf), "report");
 }
 
-/** The content tree of a document: one of another program, of a collection, or in the link of an older release. */
+/** The content tree of a document: one of another program, or of a collection. */
 async function contentTree(frame, context) {
   const metadata = await context.source.metadata(frame.instance);
   const title = element("h2", meaning(items(metadata, "0040A043")[0]) || context.texts.kind_report);

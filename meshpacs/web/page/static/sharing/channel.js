@@ -238,7 +238,6 @@ export class Channel {
     const body = { code: this.#code, resume: this.#resume };
     const answer = await this.#ask("/open", body).catch(() => ({}));
     if (answer.state === "open") {
-      this.#resume = stored.resume = answer.resume; // older clinics choose another one
       this.#pause = FIRST_PAUSE_MS;
       this.#requests.use(this.#send);
       this.#onState("open");

@@ -87,10 +87,7 @@ async function show(channel, node) {
   let reports = null; // the last answer, which stays readable while the clinic is away
   viewer.loadReports = async () => {
     if (isAway && reports) return reports;
-    ({ reports } = await get("/reports").catch((error) => {
-      if (error.status === 404) return { reports: [] }; // a release before 0.6.0
-      throw error;
-    }));
+    ({ reports } = await get("/reports"));
     return reports;
   };
   const showContents = async (loading = get("/contents")) => {
@@ -124,7 +121,7 @@ async function show(channel, node) {
         known = count;
         return hasChanged;
       };
-      if (known) watch(check); // clinics with a release before 0.4.0 do not count
+      watch(check);
     };
     const contents = await showContents(opening);
     part("actions").hidden = !contents.download;

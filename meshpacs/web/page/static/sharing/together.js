@@ -6,8 +6,8 @@ import { Annotations } from "./annotations.js";
 const PAUSE_MS = 50; // between two events: the clinic passes on 20 a second
 const MOST_ANNOTATIONS = 100;
 
-/** How a view shows its image. A clinic with release 0.2.0 passes on no rotation. */
-function lookOf({ window, inverted, zoom, pan, mirrored = false, turns = 0 }) {
+/** How a view shows its image. */
+function lookOf({ window, inverted, zoom, pan, mirrored, turns }) {
   return { window, inverted, zoom, pan, mirrored, turns };
 }
 

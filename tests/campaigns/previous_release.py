@@ -1,4 +1,4 @@
-"""Installs the first release, so that campaigns can run clinics that have not been updated."""
+"""Installs the previous release, so that campaigns can run clinics that have not been updated."""
 
 import subprocess
 import sys
@@ -10,11 +10,7 @@ from tempfile import TemporaryDirectory
 from platformdirs import user_cache_path
 
 from testbed.nodes import NodeProcess, NotHere, local_addresses
-from tests.releases import COMMITS, unpack
-
-RELEASE = COMMITS["0.1.0"]
-"""The commit of release 0.1.0. Its nodes know neither copies nor erasures."""
-
+from tests.releases import PREVIOUS_RELEASE, unpack
 
 INTERPRETER = "Scripts/python.exe" if sys.platform == "win32" else "bin/python"
 """In the folder of a virtual environment."""
@@ -39,10 +35,7 @@ class Clinic(NodeProcess):
 
     def create(self, *words: str) -> None:
         """Create its node by `init` or `join INVITE`."""
-        options = local_addresses()
-        if self.release is not None:
-            options = options[: options.index("--copies")]
-        self.node = self.run(*words, "--name", self.name, *options)["node"]
+        self.node = self.run(*words, "--name", self.name, *local_addresses())["node"]
 
 
 def install_release() -> Path:
@@ -51,12 +44,12 @@ def install_release() -> Path:
     Raises:
         NotHere: the history or the packages cannot be had.
     """
-    folder = user_cache_path("meshpacs", appauthor=False) / "releases" / RELEASE
+    folder = user_cache_path("meshpacs", appauthor=False) / "releases" / PREVIOUS_RELEASE
     complete = folder / "complete"
     if complete.exists():
         return folder
     with TemporaryDirectory() as source:
-        unpack(RELEASE, Path(source))
+        unpack(PREVIOUS_RELEASE, Path(source))
         venv.create(folder, clear=True, with_pip=True)
         constraints = str(Path(source) / "scripts" / "constraints.txt")
         python = str(folder / INTERPRETER)
