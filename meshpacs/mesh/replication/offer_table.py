@@ -599,6 +599,11 @@ class OfferTable:
         )
         return tuple(_accepted(row) for row in rows)
 
+    def due_copies(self, now_s: int) -> list[AcceptedStudy]:
+        """The accepted studies in the order in which their copies begin: failed ones last."""
+        due = self.next_accepted(MAX_ACCEPTED_PER_MEMBER, now_s)
+        return sorted(due, key=lambda accepted: accepted.attempts)
+
     def accepted(self, study_uid: str) -> AcceptedStudy | None:
         """An accepted study, as it was offered last."""
         row = self._con.execute(f"{_ACCEPTED} WHERE study_uid = ?", (study_uid,)).fetchone()

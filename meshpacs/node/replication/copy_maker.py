@@ -18,7 +18,7 @@ from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import StudyState, study_root
-from meshpacs.common.limits import GIB, MAX_ACCEPTED_PER_MEMBER, MIB
+from meshpacs.common.limits import GIB, MIB
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Frozen, field
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
@@ -30,21 +30,12 @@ from meshpacs.mesh.protocol.messages import LeasedStudy, OfferAnswer, Space
 from meshpacs.mesh.replication.exchange import report_copies
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.mesh.replication.offer_table import AcceptedStudy
+from meshpacs.mesh.replication.simultaneous_copies import MAX_RUNNING, may_begin
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.missed_members import MissedMembers
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.link_pool import LinkPool
 from meshpacs.node.replication.pending_writes import PendingWrites
-
-COPIES_AT_ONCE = 4
-"""Studies that are copied at the same time, so that small ones do not wait for round trips."""
-
-FURTHER_AT_ONCE = 2
-"""Running copies from which no move or extra copy begins, so that a needed one need not wait."""
-
-MAX_RUNNING = 16
-"""Running copies up to which an offerer that has none running may begin one. Otherwise the copies
-from one thin internet connection would keep those of all other clinics waiting for hours."""
 
 POLL_S = 15.0
 """Poll interval in seconds for copies whose next attempt is due."""
@@ -209,15 +200,13 @@ class CopyMaker(Component):
                 await self._store.call(self._store.offers.forget_failures, peer)
 
     async def _start_copies(self) -> None:
-        """Start the copies that are due. Those that have failed most often come last."""
+        """Start the copies that are due."""
         await self._used.store(self._note_fetched)
         if len(self._running) >= MAX_RUNNING:
             return
         await self._note_returns()
         now_s = self._context.clock.wall_s()
-        offers = self._store.offers
-        due = await self._store.call(offers.next_accepted, MAX_ACCEPTED_PER_MEMBER, now_s)
-        for accepted in sorted(due, key=lambda copy: copy.attempts):
+        for accepted in await self._store.call(self._store.offers.due_copies, now_s):
             uid = accepted.study.study_uid
             if uid not in self._running and self._may_begin(accepted) and not self._is_stopping:
                 self._running[uid] = _RunningCopy(accepted.offerer)
@@ -225,13 +214,8 @@ class CopyMaker(Component):
 
     def _may_begin(self, accepted: AcceptedStudy) -> bool:
         """Whether a study may be copied beside the running copies."""
-        least = max(2, self._store.table.least)
-        is_further = self._node not in accepted.holders and len(accepted.holders) >= least
-        if is_further:
-            return len(self._running) < FURTHER_AT_ONCE
-        if any(running.offerer == accepted.offerer for running in self._running.values()):
-            return len(self._running) < COPIES_AT_ONCE
-        return len(self._running) < MAX_RUNNING
+        offerers = [running.offerer for running in self._running.values()]
+        return may_begin(accepted, offerers, node=self._node, least=self._store.table.least)
 
     async def _copy(self, accepted: AcceptedStudy) -> None:
         uid = accepted.study.study_uid

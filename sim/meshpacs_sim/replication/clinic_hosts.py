@@ -14,6 +14,7 @@ from meshpacs.mesh.replication.lru import IN_USE_S
 from meshpacs.mesh.replication.offer_table import AcceptedStudy
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate
 from meshpacs.mesh.replication.presence import Attendance, OwnHours, count_hour
+from meshpacs.mesh.replication.simultaneous_copies import may_begin
 from meshpacs_sim.replication.copy_hosts import (
     ANY_BYTES,
     RENEW_S,
@@ -30,10 +31,6 @@ CONTACTS = 20
 
 The value is that of `node/replication/hourly_contacts.py`.
 """
-
-COPIES_AT_ONCE = 4
-"""Maximum concurrent copies of a node. `node/replication/copy_maker.py` allows as many from one
-offerer, and one more for each other offerer."""
 
 
 class Surroundings(Protocol):
@@ -59,7 +56,8 @@ class Clinic(UsingHost):
         self.own_hours = OwnHours()
         self.fetching: set[str] = set()
         """Studies that a user waits for."""
-        self.copying: set[str] = set()
+        self.copying: dict[str, NodeId] = {}
+        """The offerer of each study that is being copied."""
         self._due: dict[CopyHost, None] = {}
         """Members to be contacted at once."""
         self._space = (-1, Space(0, 0))
@@ -226,14 +224,17 @@ class Clinic(UsingHost):
 
     def _begin_copies(self) -> Task:
         """Begin to copy accepted studies. One that is in the cache gets its lease at once."""
-        for accepted in self.offers.next_accepted(2 * COPIES_AT_ONCE, self.now_s):
+        for accepted in self.offers.due_copies(self.now_s):
             uid = accepted.study.study_uid
             if uid in self.copying:
                 continue
             if uid in self.disk.archive:
                 yield from self.copied(accepted)
-            elif len(self.copying) < COPIES_AT_ONCE and not self._mesh.copy(self, accepted):
+            elif self._may_begin(accepted) and not self._mesh.copy(self, accepted):
                 self.offers.copy_failed(accepted, self.now_s)
+
+    def _may_begin(self, accepted: AcceptedStudy) -> bool:
+        return may_begin(accepted, self.copying.values(), node=self.node, least=self.table.least)
 
     def copied(self, accepted: AcceptedStudy) -> Task:
         """Give a lease for an accepted study whose transfer has finished."""

@@ -292,7 +292,10 @@ class ClinicMesh(CopyMesh):
         source = self._transfers.fastest_holder(sources, rank, clinic.index, size)
         transfer = self._transfers.begin(rank, study, source, clinic.index, size)
         self._running[transfer.number] = _Running(transfer, accepted)
-        (clinic.copying if accepted else clinic.fetching).add(str(study))
+        if accepted:
+            clinic.copying[str(study)] = accepted.offerer
+        else:
+            clinic.fetching.add(str(study))
         return True
 
     def _end_transfers(self) -> None:
@@ -305,7 +308,10 @@ class ClinicMesh(CopyMesh):
             del self._running[transfer.number]
             clinic = self.clinics[transfer.dst]
             study = transfer.study
-            (clinic.copying if accepted else clinic.fetching).remove(str(study))
+            if accepted:
+                del clinic.copying[str(study)]
+            else:
+                clinic.fetching.remove(str(study))
             if not clinic.running:
                 continue
             if transfer.done < 0:

@@ -197,3 +197,12 @@ def test_searches_warn_of_hard_stops_and_days_off_but_not_of_a_future_member():
 def test_values_that_cannot_be_simulated_are_refused(copies, message):
     with pytest.raises(LocalFault, match=message):
         with_hub("kernel", **copies)
+
+
+def test_one_clinics_slow_copies_do_not_hold_up_another_clinics(diary):
+    """Clinic 2 is the only one with space, and each study of clinic 0 takes over two hours."""
+    links = {"lines": [{"up_bps": 100_000}, {}], "line_of": [0, 1, 1, 1, 1]}
+    backlog = [new(0, 0, patient, megabytes=100) for patient in range(6)]
+    arrivals = *backlog, new(10 * MINUTE, 1, 7), search(30 * MINUTE, 3, 7)
+    _, totals = diary(*arrivals, copies={"space_gb": [0.0, 0.0, 10.0, 0.0]}, links=links)
+    assert totals["bytes_copied"] == 1_000_000
