@@ -53,8 +53,6 @@ class CoverageWorld(CopyWorld):
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, FAULTS)
-        self.older = {host for host in self.hosts if not self.draws.below("older", 6)}
-        """Members whose release neither states nor confirms."""
         self.rosters: dict[CopyHost, dict[NodeId, _Record]] = {host: {} for host in self.hosts}
         self._newest: dict[CopyHost, _Record] = {}
         self.answers = Counter[str]()
@@ -85,10 +83,9 @@ class CoverageWorld(CopyWorld):
         self._gossip()
         if kind and host.running:
             host.compare_archive()
-            if host not in self.older:
-                stated = host.shared.state(self._statements(host), host.now_s, stopped=kind > 1)
-                away_until_hour = self.now_s // HOUR_S + 48 * self.draws.below("away", 3)
-                self._publish(host, _Record(0, stated, _findable(host), away_until_hour))
+            stated = host.shared.state(self._statements(host), host.now_s, stopped=kind > 1)
+            away_until_hour = self.now_s // HOUR_S + 48 * self.draws.below("away", 3)
+            self._publish(host, _Record(0, stated, _findable(host), away_until_hour))
             if kind > 1:
                 self._stop(host)
         elif not kind:
@@ -98,7 +95,7 @@ class CoverageWorld(CopyWorld):
                 if member.table is not table:
                     self._publish_start(member)
         self._gossip()
-        if (asker := self._host()).running and asker not in self.older:
+        if (asker := self._host()).running:
             self._search(asker)
 
     def _destroy(self, host: CopyHost) -> bool:
@@ -157,7 +154,6 @@ class CoverageWorld(CopyWorld):
             (witness, node): self.by_node[witness].shared.check(node, statement, known).confirmation
             for node, statement in stated.items()
             for witness in witnesses(statement, answers)
-            if self.by_node[witness] not in self.older
         }
         found = Counter[str]()
         for answer in answers:

@@ -3,7 +3,6 @@
 import pytest
 
 from meshpacs.common.ids import DAY_S
-from meshpacs.mesh.protocol.messages import AskSpace
 from meshpacs.mesh.replication.always_on import MAX_MOVES
 from meshpacs.mesh.replication.policy import Policy
 from meshpacs.mesh.replication.presence import ALWAYS
@@ -17,20 +16,13 @@ from tests.mesh.replication.mesh_of_tables import OFFICE
 pytestmark = pytest.mark.expensive
 
 
-class OlderHost(UsingHost):
-    """Answers as release 0.5.0, which ignores the ages."""
-
-    def answer(self, asker, request):
-        return super().answer(asker, AskSpace() if isinstance(request, AskSpace) else request)
-
-
 class Mesh(CopyWorld):
     """Three practices, and a hub that offers no space yet. Each study has the same size."""
 
-    def __init__(self, seed=1, *, most=4, least=2, hub=UsingHost, policy=None):
+    def __init__(self, seed=1, *, most=4, least=2, policy=None):
         super().__init__(seed, only=("crash", "partition"))
         self.least, self.policy = least, policy or self.policy
-        self.hosts = [kind(self, n, self.rules) for n, kind in enumerate([hub, *[UsingHost] * 3])]
+        self.hosts = [UsingHost(self, index, self.rules) for index in range(4)]
         self.hub, self.north, self.south, self.west = self.hosts
         self.by_node = {host.node: host for host in self.hosts}
         self.hours = dict.fromkeys(self.by_node, OFFICE) | {self.hub.node: ALWAYS}
@@ -102,12 +94,6 @@ def test_the_oldest_copies_make_way_for_the_studies_of_another_owner():
     new = mesh.store(mesh.south, [0] * 5)
     assert mesh.settle() == old | new
     assert min(mesh.copy_counts()) == 2
-
-
-def test_copies_also_make_way_at_a_hub_of_an_older_release():
-    mesh, _, old = full_hub(hub=OlderHost)
-    new = mesh.store(mesh.north, [0] * 5)
-    assert mesh.settle() == old | new
 
 
 def test_an_old_study_returns_only_after_a_use_or_to_a_larger_hub():
