@@ -221,16 +221,6 @@ def _relay_warnings(evaluation: Evaluation) -> Iterator[str]:
             "of one, or rent a small server as a relay (`meshpacs help connect-clinics`)."
         )
         return
-    behind_routers = [site for site in plan.site if not site.reachable]
-    is_stated = plan.punching is not None or all(
-        site.punching is not None for site in behind_routers
-    )
-    if len(behind_routers) > 1 and not is_stated:
-        yield (
-            "This plan assumes that hole punching fails, so images between sites behind routers"
-            " pass a relay. Real nodes usually connect directly: write `punching = true` at the"
-            " top of the file, and `rented_relay = true` for a site that is one."
-        )
     apart = sum(
         end - start
         for (start, end, mask), (_, _, connected) in zip(

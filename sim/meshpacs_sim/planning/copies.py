@@ -27,13 +27,10 @@ def _usual_hours(week: SharedWeek, site: int) -> int:
 
 
 class StudyCopies:
-    """Chooses the sites that keep copies of each study."""
+    """Chooses the sites that keep copies of each study, by hours and space as real nodes do."""
 
     def __init__(self, work: PlanWorkload, week: SharedWeek, copies: int) -> None:
-        """`copies` includes the original at the site that made the study.
-
-        If the plan has `least`, sites are chosen by hours and space, as real nodes choose them.
-        """
+        """`copies` includes the original at the site that made the study."""
         self._work = work
         self._others = copies - 1
         plan = work.plan
@@ -41,7 +38,7 @@ class StudyCopies:
         self._reachable = [week.ever_connected_with(site) for site in sites]
         self._hours = [_usual_hours(week, site) for site in sites]
         self._nodes = [NodeId(bytes([site])) for site in sites]
-        self._moves = bool(plan.least and plan.moves and self._others)
+        self._moves = plan.moves and self._others > 0
         self._limited = {site for site in sites if plan.site[site].space_gb < ANY_SPACE_GB}
         self._full: list[set[int]] = [set() for _ in range(PERIODS)]
         """For each period, the sites that have no space for its studies."""
@@ -58,14 +55,7 @@ class StudyCopies:
         return [self._work.old_study(site, at * count // PERIODS) for at in range(PERIODS)]
 
     def copied_to(self, study: Study) -> tuple[int, ...]:
-        """The sites that receive a copy, in this order.
-
-        Without `least`, a chosen site that can never connect to the study's own site receives no
-        copy, and no other replaces it. So one more copy leaves all the others where they are.
-        """
-        if not self._work.plan.least:
-            reachable = self._reachable[study.site]
-            return tuple(site for site in study.order[: self._others] if reachable >> site & 1)
+        """The sites that receive a copy, in this order."""
         period = study.turn * PERIODS // max(1, self._work.old_count(study.site))
         return self._complementary(study, self._full[min(period, PERIODS - 1)])
 

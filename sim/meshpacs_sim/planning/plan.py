@@ -67,8 +67,8 @@ class Site:
     questions_a_day: Count = 0
     """Priors that are looked up on the busiest weekday."""
     partner: str = ""
-    """The site that keeps the second copy; empty: a random site for each study. Without effect if
-    `least` is set."""
+    """The site that gets the copies of this site's studies, if no other has clearly better hours
+    for them; empty: a random one of the best."""
     reachable: bool = True
     """Whether others can dial this node.
 
@@ -85,8 +85,7 @@ class Site:
     """Speed limits of copies, as `copies.limits` in the node's `config.toml`:
     `["mon-fri 08:00-18:00 2 Mbit/s"]`."""
     space_gb: Annotated[float, Meta(ge=0, le=1_000_000)] = ANY_SPACE_GB
-    """Space that the site offers for the studies of others; the default means no limit. Needs
-    `least`."""
+    """Space that the site offers for the studies of others; the default means no limit."""
 
     @property
     def studies_per_day(self) -> int:
@@ -125,15 +124,12 @@ class Plan:
     """The clinics, each as a table `[[site]]`."""
     name: Annotated[str, Meta(max_length=100)] = "clinics"
     """Title of the page."""
-    copies: Annotated[int, Meta(ge=1, le=10)] = 1
-    """Number of sites that keep each study. 1: only the site where it was made. Copies go to the
-    `partner` or to random sites, unlike those of real nodes. Without effect if `least` is set."""
+    copies: Annotated[int, Meta(ge=1, le=10)] = 2
+    """Number of sites that keep each study, as `copies.least` in the nodes' `config.toml`. 1: only
+    the site where it was made. Copies go where real nodes put them: to sites that are open when the
+    others are closed."""
     least: Annotated[int, Meta(ge=0, le=10)] = 0
-    """Like `copies`, but as `copies.least` in the nodes' `config.toml`.
-
-    Copies then go where real nodes put them: to sites that are open when the others are closed. 0:
-    `copies` applies.
-    """
+    """Another name for `copies`, which it replaces unless it is 0."""
     elsewhere_percent: Percent = 30
     """Share of the priors looked up that were made at another site."""
     recent_percent: Percent = 10
@@ -150,11 +146,10 @@ class Plan:
     """Seed of all random numbers."""
     prefetch: Prefetch | None = None
     moves: bool = True
-    """As `copies.moves` in the nodes' `config.toml`. Without effect unless `least` is set."""
-    punching: bool | None = None
+    """As `copies.moves` in the nodes' `config.toml`."""
+    punching: bool = True
     """Whether two sites that others cannot dial connect through both routers (hole punching), as
-    real nodes usually do. Otherwise a relay carries their images. Without this key it is `false`,
-    and a plan with such sites says so."""
+    real nodes usually do. Otherwise a relay carries their images."""
 
     def __post_init__(self) -> None:
         """Check values that depend on each other.
@@ -171,17 +166,12 @@ class Plan:
             _check(number, site, names)
             if site.rented_relay:
                 _check_rented_relay(number, site, self.site)
-            if site.space_gb < ANY_SPACE_GB and not self.least:
-                raise InvalidValue(
-                    f"site[{number}].space_gb",
-                    "limits only copies that are placed as by real nodes",
-                    "Write least = 2 at the top of the file.",
-                )
-        for key, copies in (("copies", self.copies), ("least", self.least)):
-            if copies > self.max_holders:
-                raise InvalidValue(
-                    key, f"is {copies} for {self.max_holders} sites", "Use at most one for each."
-                )
+        if self.holders > self.max_holders:
+            raise InvalidValue(
+                "least" if self.least else "copies",
+                f"is {self.holders} for {self.max_holders} sites",
+                "Use at most one for each.",
+            )
         if not any(site.studies_per_day for site in self.site):
             raise InvalidValue("site", "has no studies at any site", "Set studies_a_day for one.")
         if not any(site.questions_a_day for site in self.site):

@@ -45,7 +45,7 @@ class Study(NamedTuple):
     instances: int
     size_bytes: int
     order: tuple[int, ...]
-    """The other sites, in the order in which they would receive copies."""
+    """The other sites, in the order in which they get copies if their hours are nearly equal."""
 
     @property
     def turn(self) -> int:

@@ -35,12 +35,6 @@ ROUTERS = (
     " after hole punching, real nodes go on with searches and running fetches."
 )
 
-RANDOM_COPIES = (
-    "This plan puts copies at random sites or the partner. Real nodes choose sites by their opening"
-    " hours, which usually makes more priors available: write least = {least} at the top of the"
-    " file to plan with that."
-)
-
 NO_ABSENCES = "The plan leaves out holidays and outages, which make fewer priors available."
 
 
@@ -60,9 +54,7 @@ def summary(evaluation: Evaluation) -> list[str]:
         f" {never} not on that day."
     )
     others = (_variant_summary(evaluation, variant) for variant in evaluation.variants[1:])
-    plan = evaluation.plan
-    advice = [] if plan.least else [RANDOM_COPIES.format(least=max(2, plan.copies))]
-    return [text, *others, *prefetch, *advice, NO_ABSENCES]
+    return [text, *others, *prefetch, NO_ABSENCES]
 
 
 def prefetched(variant: Variant, site: int | None = None) -> PrefetchResult:
@@ -129,10 +121,8 @@ def _variant_summary(evaluation: Evaluation, variant: Variant) -> str:
             f" {plain(more_mbit)} Mbit/s more in its busiest hour,"
             f" {percent(float(new.busiest_share))} of its bandwidth"
         )
-    is_random = variant.copies > evaluation.planned.copies and not evaluation.plan.least
-    where = " (copies at random sites or the partner)" if is_random else ""
     gain = f"still {after} at once" if after == before else f"{after} at once instead of {before}"
-    return f"With {variant.name}{where}: {gain}; {load}."
+    return f"With {variant.name}: {gain}; {load}."
 
 
 def availability_table(evaluation: Evaluation) -> Table:

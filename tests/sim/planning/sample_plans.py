@@ -10,7 +10,8 @@ def site(name: str, hours: str = "always on", **more: Any) -> dict[str, Any]:
 
 
 def plan(*sites: dict[str, Any], **more: Any) -> Plan:
-    return Plan.of({"days": 1, "repeats": 1, "archive_days": 30, "site": list(sites), **more})
+    small = {"days": 1, "repeats": 1, "archive_days": 30, "copies": 1}
+    return Plan.of({**small, "site": list(sites), **more})
 
 
 def plan_with_different_hours(seed: int, **more: Any) -> Plan:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from meshpacs.common.errors import LocalFault
 from meshpacs_sim.planning.copies import StudyCopies
+from meshpacs_sim.planning.plan import Plan
 from meshpacs_sim.planning.repetition import Repetition
 from meshpacs_sim.planning.studies import PlanWorkload
 from meshpacs_sim.simulation.transfers import MOVE
@@ -55,6 +55,14 @@ def test_a_site_that_adds_many_hours_gets_an_extra_copy():
         assert len(StudyCopies(work, work.plan.week, 2).sites(work.studies[0])) == holders
 
 
-def test_space_is_refused_where_copies_do_not_follow_it():
-    with pytest.raises(LocalFault, match=r"site\[1\].space_gb limits only"):
-        plan(OWNER, site("Hub", space_gb=1), copies=2)
+@pytest.mark.parametrize("keys", [{}, {"copies": 2}, {"least": 2}, {"copies": 1, "least": 2}])
+def test_a_copy_goes_to_the_site_that_adds_most_hours_whichever_key_asks_for_it(keys):
+    work = PlanWorkload(Plan.of({"site": [OWNER, site("Hub"), site("B", OFFICE)], **keys}), 0)
+    copies = StudyCopies(work, work.plan.week, work.plan.holders)
+    assert {copies.copied_to(study) for study in copies.sample(0)} == {(HUB,)}
+
+
+def test_the_partner_gets_the_copies_among_sites_with_equal_hours():
+    work = PlanWorkload(plan(OWNER | {"partner": "C"}, site("B"), site("C")), 0)
+    copies = StudyCopies(work, work.plan.week, 2)
+    assert {copies.copied_to(study) for study in copies.sample(0)} == {(2,)}

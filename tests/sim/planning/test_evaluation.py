@@ -1,7 +1,6 @@
 """Results for a plan: variants, tables, warnings and files."""
 
 import re
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -47,13 +46,8 @@ def test_variants_are_one_more_copy_and_the_best_site_always_on(evaluation: Eval
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("least", [0, 2])
-def test_the_summary_names_random_copies_and_what_a_plan_leaves_out(
-    evaluation: Evaluation, least: int
-) -> None:
-    lines = tables.summary(replace(evaluation, plan=replace(evaluation.plan, least=least)))
-    assert ("random sites" in lines[1]) == ("write least = 2" in lines[-2]) == (not least)
-    assert "holidays and outages" in lines[-1]
+def test_the_summary_names_what_a_plan_leaves_out(evaluation: Evaluation) -> None:
+    assert "holidays and outages" in tables.summary(evaluation)[-1]
 
 
 @pytest.mark.expensive
@@ -156,6 +150,7 @@ def test_sites_that_others_cannot_dial_meet_through_a_relay_and_only_then() -> N
             site("West", "Mon-Fri 06:00-14:00", questions_a_day=5),
             elsewhere_percent=100,
             recent_percent=0,
+            punching=False,
         ),
         check_progress,
     )
@@ -188,22 +183,16 @@ def behind_routers(south: dict[str, bool], **more: object) -> Evaluation:
 
 
 @pytest.mark.parametrize(
-    ("more", "south", "is_relayed", "lines"),
-    [
-        ({}, {}, True, 1),
-        ({"punching": False}, {}, True, 0),
-        ({"punching": True}, {}, False, 0),
-        ({"punching": True}, {"punching": False}, True, 0),
-    ],
+    ("more", "south", "is_relayed"),
+    [({}, {}, False), ({"punching": False}, {}, True), ({}, {"punching": False}, True)],
 )
-def test_a_plan_punches_only_if_it_says_so_and_else_names_the_key(
-    more: dict[str, bool], south: dict[str, bool], is_relayed: bool, lines: int
+def test_a_relay_carries_images_only_where_the_plan_says_that_punching_fails(
+    more: dict[str, bool], south: dict[str, bool], is_relayed: bool
 ) -> None:
     result = behind_routers(south, least=2, **more)
     network = result.planned.repetitions[0].network
     assert network.arrived
     assert any(hour.relayed for hour in network.up[2]) == is_relayed
-    assert sum("`punching = true`" in warning for warning in warnings_of(result)) == lines
 
 
 @pytest.mark.parametrize("key", ["least", "copies"])

@@ -31,10 +31,10 @@ def two_sites(hours="always on", up_mbit=1000, **prefetch):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("least", [0, 2])
-def test_in_a_week_of_five_clinics_95_percent_are_local_if_a_holder_was_online_in_time(least):
+@pytest.mark.parametrize("copies", [1, 2])
+def test_in_a_week_of_five_clinics_95_percent_are_local_if_a_holder_was_online_in_time(copies):
     clinics = tomllib.loads(shipped_files("plans")["clinics"].read_text())
-    found, _ = simulated(Plan.of(clinics | {"least": least, "prefetch": {}}))
+    found, _ = simulated(Plan.of(clinics | {"copies": copies, "prefetch": {}}))
     assert found.online_in_time > 200
     assert found.local_if_online >= 0.95 * found.online_in_time
     assert 0 < found.no_show_bytes < found.unopened_bytes < found.bytes / 2

@@ -140,7 +140,7 @@ def test_a_site_that_never_closes_makes_no_lookup_worse(seed: int) -> None:
     assert all(b.availability <= a.availability for a, b in zip(before, after, strict=True)), seed
 
 
-def test_with_least_copies_go_to_sites_that_are_open_when_the_others_are_closed() -> None:
+def test_copies_go_to_sites_that_are_open_when_the_others_are_closed() -> None:
     example = plan(
         site("A", "Mon-Fri 08:00-18:00", studies_a_day=10, questions_a_day=1, partner="B"),
         site("B", "Mon-Fri 09:00-18:00"),
