@@ -21,8 +21,6 @@ MAX_RUNS = 100_000
 Overrides = Mapping[str, Sequence[Any]]
 """Lists of values by dotted key, as of `--set`. Each replaces its key in the whole sweep."""
 
-REAL_DEGREE = "The degree of the real overlay is set by mesh.topology.neighbours."
-
 
 @dataclass(frozen=True, slots=True)
 class SweepTable:
@@ -111,7 +109,7 @@ class Grid:
         warnings: list[str] = []
         for plan, skipped in zip(plans, skips, strict=True):
             point = plan.resolve(base, skipped, file)
-            changes = list(plan.warnings(base, point))
+            changes = list(plan.warnings(point))
             text = point.scenario.text
             if text in distinct and not may_coincide:
                 raise LocalFault(
@@ -182,23 +180,11 @@ class _Plan:
     def resolve(self, base: Scenario, skipped: Collection[str], file: str) -> Point:
         """Apply all values but those of the `skipped` keys, and label the scenario that results."""
         values = {key: value for key, value in self.values.items() if key not in skipped}
-        if base.is_made_regular_by(values):
-            if "mesh.topology.degree" in self.overrides:
-                raise LocalFault(
-                    f"{file}: the topology meshpacs has no key mesh.topology.degree.",
-                    f"{REAL_DEGREE} For a frozen graph, also set mesh.topology.kind=regular.",
-                )
-            values["mesh.topology.kind"] = "regular"
         scenario = base.vary(values, f"{file}, at {in_short(values)}")
         return Point(resolved(values, scenario.tree), scenario)
 
-    def warnings(self, base: Scenario, point: Point) -> Iterator[str]:
+    def warnings(self, point: Point) -> Iterator[str]:
         """A sentence for each written value that the point lacks, unless it was overridden."""
-        if base.is_made_regular_by(self.values) and not point.scenario.mesh.repaired:
-            yield (
-                "mesh.topology.degree replaces the real overlay by a frozen regular graph. "
-                + REAL_DEGREE
-            )
         tree = point.scenario.tree
         of_file = [
             _without(flat_values(values), self.overrides) for values in (self.point, self.grid)

@@ -375,13 +375,6 @@ class RunInputs:
     def warnings(self, until: Micros) -> list[str]:
         """Warnings about the scenario's files for a run that ended at this time."""
         found = list(self.numbering_warnings())
-        links = self.scenario.links
-        if links.reachable_percent < 100 and links.punching_percent is None:
-            found.append(
-                "This scenario assumes that hole punching fails, so a relay carries all links"
-                " between nodes behind routers. Real nodes usually connect directly: set"
-                " links.punching_percent = 100."
-            )
         model = self.scenario.roads
         if self.faults and self.faults[-1].from_us > until:
             found.append(

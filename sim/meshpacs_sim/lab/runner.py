@@ -42,7 +42,8 @@ from meshpacs_sim.lab.run_folders import (
     read_manifest,
 )
 from meshpacs_sim.lab.run_inputs import RunInputs
-from meshpacs_sim.lab.scenario import Scenario, differences, read_toml
+from meshpacs_sim.lab.scenario import Scenario, read_toml
+from meshpacs_sim.lab.stored_scenarios import as_it_ran, differences
 from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.lab.viewers_run import ViewersRun, viewers_summary
 from meshpacs_sim.statistics.replications import quantile_over
@@ -251,7 +252,7 @@ def _queries_summary(observed: Observations) -> list[str]:
         lines[0] += f", after a warm-up of {warm_up}"
     if only_offline := int(observed.share("discovered").sum()) - found:
         lines.append(f"{only_offline} of the others discovered only holders that were offline")
-    if "local" in table.column_names:  # since release 0.6.0
+    if "local" in table.column_names:  # results from before 0.6.0 lack it
         retrievable = counted.filter(counted["local"])["retrievable"].to_pylist()
         if only_local := retrievable.count(False):
             lines.append(f"for {only_local} of the others, the asking node had a copy itself")
@@ -381,9 +382,4 @@ def load(folder: Path | str) -> Run:
     manifest.pop("checksums", None)
     manifest.pop("tables", None)
     tree, text = read_toml(folder / SCENARIO_FILE)
-    has_queries = not tree.get("viewers", {}).get("count")  # else other tables must stay unset
-    if has_queries and tree.get("workload", {}).get("kind") == "steady":
-        tree["workload"].setdefault("gaps", "uniform")  # runs before 0.3.0 had no others
-    if has_queries and "faults" not in tree:
-        tree.setdefault("mesh", {}).setdefault("pruning", False)  # nor pruned floods
-    return Run(Scenario.of(tree, str(folder / SCENARIO_FILE), text), tables, manifest)
+    return Run(Scenario.of(as_it_ran(tree), str(folder / SCENARIO_FILE), text), tables, manifest)

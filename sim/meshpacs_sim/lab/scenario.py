@@ -6,9 +6,7 @@ Limits without a source are defaults that nobody has measured.
 """
 
 import hashlib
-import tomllib
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
@@ -22,7 +20,7 @@ from meshpacs_sim.churn.models import CHURN, ChurnTable, NoChurn
 from meshpacs_sim.lab import dotted_keys, toml_tables
 from meshpacs_sim.lab.own_code import code_digests
 from meshpacs_sim.lab.timed_faults import Fault
-from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Regular, Snap, Topology, check
+from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Snap, Topology, check
 from meshpacs_sim.replication.copies_table import CopiesTable
 from meshpacs_sim.simulation.adversaries import ADVERSARY_TABLES, Adversaries, Liars, NoAdversaries
 from meshpacs_sim.simulation.conditions import Conditions
@@ -51,9 +49,6 @@ ENGINE_NODES = 5_000
 
 KERNEL_NODES = 1_000_000
 
-MAX_LISTED_DIFFERENCES = 3
-"""Maximum keys that an error message lists when two scenarios differ."""
-
 FILE_KEY = "file"
 """The key that names a file, in any table."""
 
@@ -79,8 +74,8 @@ class Mesh:
     """Engine only: mean time between two pings on a link; real nodes have 30. Pings take most of
     the time of a run of days. With fewer, upkeep is lower and silent stops are noticed later."""
     pruning: bool = True
-    """Engine only: queries to everyone are pruned floods, as between real nodes; else full floods,
-    as with a member of an older release. The kernel counts full floods."""
+    """Engine only: queries to everyone are pruned floods, as between real nodes; else full floods.
+    The kernel counts full floods."""
 
     @property
     def repaired(self) -> bool:
@@ -305,9 +300,6 @@ class Scenario:
     def _check_viewers(self) -> None:
         """Refuse tables that have no effect on viewers."""
         usual = type(self)(fidelity=self.fidelity)
-        former = Mesh(topology=Regular(), overlay="frozen")
-        if self.mesh == former:  # the default of release 0.2.0, which its results spell out
-            usual = type(self)(fidelity=self.fidelity, mesh=former)
         tables = "mesh", "search", "content", "copies", "workload", "churn", "links", "adversaries"
         for name in (*tables, "faults", "lists"):
             if getattr(self, name) != getattr(usual, name):
@@ -368,19 +360,9 @@ class Scenario:
         """
         return type(self).of(self.tree_with(values), file)
 
-    def is_made_regular_by(self, values: Mapping[str, Any]) -> bool:
-        """Whether a degree among `values` replaces the real overlay by a frozen regular graph."""
-        return (
-            "mesh.topology.degree" in values
-            and isinstance(self.mesh.topology, Meshpacs)
-            and values.keys().isdisjoint({"mesh", "mesh.topology", "mesh.topology.kind"})
-        )
-
     def tree_with(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """The tables of `vary(values)`, before they are checked."""
         tree = self.tree
-        if self.is_made_regular_by(values):
-            tree["mesh"]["topology"] = {"kind": "regular"}  # the default of release 0.2.0
         if values.get("fidelity", self.fidelity) != self.fidelity:
             # The other fidelity's strategy of this name may lack keys that nobody has set.
             for key in fields(self.search):
@@ -388,35 +370,6 @@ class Scenario:
                     tree["search"].pop(key.name, None)
         dotted_keys.set_values(Scenario, tree, dotted_keys.as_tables(Scenario, values))
         return tree
-
-
-def differences(old: str, new: Scenario) -> str:
-    """The keys in which an older scenario's canonical text differs; empty if there are none.
-
-    A text of an older program lacks the keys that were added since; they have their defaults.
-    """
-    try:
-        tree = tomllib.loads(old)
-    except tomllib.TOMLDecodeError:
-        return ""
-    is_of_old_release = "faults" not in tree
-    was_default = is_of_old_release and tree.get("mesh", {}).get("overlay") == "frozen"
-    if was_default and tree["mesh"].get("topology") == {"kind": "regular", "degree": 6}:
-        topology = new.tree["mesh"]["topology"]
-        if topology["kind"] == "meshpacs":  # the default then and now
-            tree["mesh"] |= {"topology": topology, "overlay": new.mesh.overlay}
-    if was_default and not new.mesh.repaired:
-        tree["mesh"]["overlay"] = new.mesh.overlay
-    with suppress(LocalFault):  # a key or a value no longer exists
-        tree = Scenario.of(tree).tree
-    before = flat_values(tree)
-    after = flat_values(new.tree)
-    keys = [key for key in {**before, **after} if before.get(key) != after.get(key)]
-    listed = [
-        f"{key} was {_short(before, key)}, is {_short(after, key)}"
-        for key in keys[:MAX_LISTED_DIFFERENCES]
-    ]
-    return "; ".join(listed) + ("; and more" if len(keys) > MAX_LISTED_DIFFERENCES else "")
 
 
 def flat_values(tree: Mapping[str, Any], path: str = "") -> dict[str, Any]:
@@ -428,10 +381,6 @@ def flat_values(tree: Mapping[str, Any], path: str = "") -> dict[str, Any]:
         else:
             values[path + key] = list(value) if isinstance(value, tuple) else value
     return values
-
-
-def _short(values: Mapping[str, Any], key: str) -> str:
-    return str(values.get(key, "not there"))[:60]
 
 
 def shipped_files(folder: str) -> dict[str, Path]:

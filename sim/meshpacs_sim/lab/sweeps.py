@@ -43,7 +43,8 @@ from meshpacs_sim.lab.run_folders import (
     write_files,
 )
 from meshpacs_sim.lab.runner import Run, load, run
-from meshpacs_sim.lab.scenario import Scenario, differences, flat_values
+from meshpacs_sim.lab.scenario import Scenario, flat_values
+from meshpacs_sim.lab.stored_scenarios import as_it_ran, differences
 from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.table_files import writing
 
@@ -99,7 +100,7 @@ class FinishedRun:
     @property
     def tree(self) -> dict[str, Any]:
         """The tables of the scenario that has run; empty if it has not."""
-        return tomllib.loads((read_manifest(self.folder) or {}).get("scenario", ""))
+        return as_it_ran(tomllib.loads((read_manifest(self.folder) or {}).get("scenario", "")))
 
 
 @dataclass(frozen=True)

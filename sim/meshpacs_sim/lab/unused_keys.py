@@ -34,6 +34,7 @@ RULES: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("copies.vacation_days", (0,), "copies.announced_percent"),
     ("copies.outages", (0,), "copies.outage_hours"),
     ("copies.lost_disks_percent", (0,), "copies.replaced_days"),
+    ("links.reachable_percent", (100,), "links.punching_percent"),
     ("lists.clinics", (0,), "lists.*"),
     ("viewers.count", (0,), "viewers.*"),
     ("viewers.strategy", ("alone",), "viewers.up_mbit viewers.connected_s"),
@@ -106,9 +107,6 @@ def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
             yield replaced, f"{key} replaces it"
     if not (links.loss_ppm or any(road.loss_ppm for road in links.roads)):
         yield "links.rto_us", "no segment is lost"
-    # The examples have 100, so that they punch once a user adds routers.
-    if links.reachable_percent == 100 and links.punching_percent != 100:
-        yield "links.punching_percent", "links.reachable_percent is 100"
     if values.get("workload.kind") == "clinics" and not copies.days:
         yield "workload.modalities workload.before_days", "copies.days is 0"
     if scenario.fidelity == "engine" and not scenario.measure.half_width:

@@ -283,15 +283,15 @@ def copy_measures(run: Observations) -> dict[str, float]:
         "holders": (n["copies_held"], n["studies"]),
         "fullest": (n["fullest"] * run.size, n["copies_held"]),
     }
-    if "requests_latest" in n:  # since release 0.6.0
+    if "requests_latest" in n:  # results from before 0.6.0 lack it
         ratios["served_latest"] = n["served_latest"], n["requests_latest"]
-    if "searches" in n:  # with the engine, since release 0.5.0
+    if "searches" in n:  # only in results of the engine, from 0.5.0 on
         ratios["incomplete"] = n["searches_covered"] + n["searches_warned"], n["searches"]
         ratios |= {
             key: (n[f"searches_{key}"], n["searches"]) for key in ("warned", "warned_falsely")
         }
     if isinstance(run.scenario.workload, Workload):
-        if "copy_days" in n:  # since release 0.4.0
+        if "copy_days" in n:  # results from before 0.4.0 lack it
             ratios["stored_gb"] = n["copy_days"] * table.study_mb / 1000, table.days * run.size
         rare, popular = (run.share("retrievable", run.column("content") % 2 == at) for at in (0, 1))
         part, of = (

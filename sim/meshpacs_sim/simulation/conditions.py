@@ -79,11 +79,10 @@ class Conditions(Bounded):
     """
     rto_us: Positive = 200 * MILLISECOND
     """Shortest TCP retransmission timeout: that of Linux (RFC 6298 has 1 s)."""
-    punching_percent: Annotated[int, Meta(ge=0, le=100)] | None = None
+    punching_percent: Annotated[int, Meta(ge=0, le=100)] = 100
     """Percentage of the nodes behind routers at which hole punching works (PROTOCOL 14.8).
 
-    Two of these connect directly, once a relay has passed on the call. Without this key it is 0,
-    and a scenario with such nodes says so.
+    Two of these connect directly, once a relay has passed on the call.
     """
 
     def __post_init__(self) -> None:
@@ -96,7 +95,7 @@ class Conditions(Bounded):
     @property
     def is_ideal(self) -> bool:
         """Whether there are no limits, losses or routers, so that hole punching has no effect."""
-        return replace(self, punching_percent=None) == Conditions()
+        return replace(self, punching_percent=100) == Conditions()
 
     def dial_only(self, seed: int, size: int) -> frozenset[int]:
         """The hosts that others cannot dial."""
@@ -106,7 +105,7 @@ class Conditions(Bounded):
     def punching(self, seed: int, size: int) -> frozenset[int]:
         """The hosts behind routers at which hole punching works."""
         hosts = sorted(self.dial_only(seed, size), key=lambda host: draw(seed, host, _PUNCHING, 0))
-        return frozenset(hosts[: round(len(hosts) * (self.punching_percent or 0) / 100)])
+        return frozenset(hosts[: round(len(hosts) * self.punching_percent / 100)])
 
     def host_bandwidths(self, seed: int, size: int) -> list[Bandwidth]:
         """The bandwidth of each host.

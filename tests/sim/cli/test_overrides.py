@@ -39,7 +39,7 @@ def test_values_are_toml_or_words(text, values):
         ("sweep rare-studies --set search.tll=1", "Did you mean ttl?"),
         ("sweep rare-studies --set seed=1 --set seed=2", "set twice"),
         ("sweep rare-studies --set sweep.seeds=[]", "no run"),
-        ("sweep rare-studies --set mesh.topology.degree=3,6", "mesh.topology.neighbours"),
+        ("sweep rare-studies --set mesh.topology.degree=3,6", "keys here: neighbours"),
         ("run rare-studies --set search.ttl=1,2", "takes one"),
     ],
 )

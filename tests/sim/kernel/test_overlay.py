@@ -52,7 +52,8 @@ def test_under_churn_a_flood_reaches_and_costs_as_much_as_with_the_engine(churn)
 
 def test_a_named_topology_is_not_repaired_and_a_frozen_default_has_a_warning():
     night = Scenario.of({"fidelity": "kernel", "churn": NIGHT, "measure": {"queries": 20}})
-    named, frozen = night.vary({"mesh.topology.degree": 4}), night.vary({"mesh.overlay": "frozen"})
+    named = night.vary({"mesh.topology": {"kind": "regular", "degree": 4}})
+    frozen = night.vary({"mesh.overlay": "frozen"})
     assert named.mesh.topology == Regular(4)
     runs = [run(each) for each in (night, named, frozen)]
     coverage = [mean(each.results.queries["coverage"].to_pylist()) for each in runs]

@@ -100,10 +100,12 @@ def test_an_override_replaces_its_key_in_grid_and_points():
     assert "ttl 4" in " ".join(described(sweep).split())
 
 
-def test_a_degree_that_freezes_the_overlay_says_so():
-    sweep = Grid.of(BASE, SweepTable(grid={"mesh.topology.degree": [3, 4]}))
-    assert "frozen" in sweep.warnings[0]
-    assert "themselves" not in described(sweep)
+def test_a_degree_is_swept_only_with_a_topology_that_has_one():
+    degrees = {"mesh.topology.degree": [3, 4]}
+    with pytest.raises(LocalFault, match="Known keys here: neighbours"):
+        Grid.of(BASE, SweepTable(grid=degrees))
+    sweep = Grid.of(BASE, SweepTable(grid=degrees | {"mesh.topology.kind": ["regular"]}))
+    assert [point.scenario.mesh.topology.degree for point in sweep.points] == [3, 4]
 
 
 def test_a_policy_that_was_named_by_a_word_takes_parameters():

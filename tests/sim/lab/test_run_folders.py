@@ -9,7 +9,6 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Run, Scenario, load, run, runner, sweep
 from meshpacs_sim.lab.run_folders import write_files
-from meshpacs_sim.lab.scenario import differences
 
 pytestmark = pytest.mark.expensive
 
@@ -40,7 +39,7 @@ def test_a_users_files_stay_also_if_the_run_needs_their_names(
     assert load(tmp_path).results.queries.equals(finished.results.queries)
 
 
-def test_results_of_an_earlier_release_are_loaded_and_replaced(
+def test_results_of_an_earlier_release_are_loaded_and_replaced_only_on_request(
     tmp_path: Path, finished: Run
 ) -> None:
     write_files(finished.files("csv"), tmp_path)
@@ -49,7 +48,9 @@ def test_results_of_an_earlier_release_are_loaded_and_replaced(
     (tmp_path / "manifest.json").write_text(json.dumps(finished.manifest | old))  # lists no tables
     (tmp_path / "scenario.toml").write_text(text)
     assert load(tmp_path).scenario.workload.gaps == "uniform"
-    assert not runner.has_results(TINY, tmp_path)
+    with pytest.raises(LocalFault, match="gaps was uniform, is exponential"):
+        runner.has_results(TINY, tmp_path)
+    assert not runner.has_results(TINY, tmp_path, anew=True)
     (tmp_path / "traffic.csv").write_text("mine")
     assert not len(load(tmp_path).results.traffic)
     assert write_files(finished.files(), tmp_path) == ["traffic.csv"]
@@ -84,9 +85,3 @@ def test_a_sweep_keeps_notes_beside_a_damaged_run(tmp_path: Path) -> None:
     (only.folder / "manifest.json").unlink()
     assert len(sweep(TINY, out=tmp_path, jobs=1).table()) == 2
     assert (only.folder / "notes.txt").read_text() == "mine"
-
-
-def test_the_default_topology_of_an_earlier_release_is_no_other_scenario() -> None:
-    old = '[mesh]\noverlay = "frozen"\ntopology = { kind = "regular", degree = 6 }\n'
-    assert differences(old, Scenario.of({})) == ""
-    assert "degree was 8" in differences(old.replace("6", "8"), Scenario.of({}))

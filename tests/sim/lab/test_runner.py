@@ -56,7 +56,7 @@ def test_a_query_to_everyone_finds_every_copy_for_the_exact_number_of_messages()
 
 
 def test_the_load_of_relays_is_a_total_if_some_members_cannot_be_dialled() -> None:
-    links = {"links.reachable_percent": 30}
+    links = {"links.reachable_percent": 30, "links.punching_percent": 0}
     with pytest.raises(LocalFault, match="reachable_percent, which takes"):
         SMALL.vary(links)
     # Who is not reached because others forward nothing is asked directly.
@@ -67,29 +67,23 @@ def test_the_load_of_relays_is_a_total_if_some_members_cannot_be_dialled() -> No
     assert 0 < totals["busiest_relay_bytes"] <= totals["relayed_bytes"]
 
 
-def test_a_scenario_with_routers_punches_only_if_it_says_so_and_else_names_the_key() -> None:
+def test_relays_carry_only_the_links_of_nodes_at_which_punching_is_said_to_fail() -> None:
     routers = SMALL.vary({"links.reachable_percent": 30, "mesh.overlay": "own"})
-    saved = run(routers)
-    none, half, every = (run(routers.vary({"links.punching_percent": n})) for n in (0, 50.0, 100))
+    none, half = (run(routers.vary({"links.punching_percent": n})) for n in (0, 50.0))
 
     def relayed_bytes(finished: Run) -> float:
         table = finished.results.totals.to_pydict()
         return float(table["value"][table["what"].index("relayed_bytes")])
 
-    assert "punching" not in routers.text, "so saved results keep their digest"
-    assert rows(saved) == rows(none)
-    assert relayed_bytes(saved) > relayed_bytes(half) > relayed_bytes(every) == 0
-    assert sum("links.punching_percent = 100" in line for line in runner.summary(saved)) == 1
-    for stated in (none, half, every):
-        assert "punching" not in " ".join(runner.summary(stated))
+    assert relayed_bytes(none) > relayed_bytes(half) > relayed_bytes(run(routers)) == 0
 
 
 @pytest.mark.parametrize("fidelity", ["engine", "kernel"])
 def test_hole_punching_changes_nothing_without_routers(fidelity: str) -> None:
     plain = SMALL.vary({"fidelity": fidelity})
-    finished = run(plain.vary({"links.punching_percent": 100}))
+    finished = run(plain.vary({"links.punching_percent": 0}))
     assert rows(finished) == rows(run(plain))
-    assert "punching" not in " ".join(runner.summary(finished))
+    assert "links.punching_percent has no effect" in " ".join(runner.summary(finished))
 
 
 def test_the_same_seed_gives_the_same_bytes() -> None:

@@ -84,4 +84,4 @@ def test_results_of_release_0_2_0_are_loaded(tmp_path: Path) -> None:
         '[mesh]\nsize = 60\noverlay = "frozen"\n[mesh.topology]\nkind = "regular"\ndegree = 6\n'
         '[workload]\nkind = "steady"\n[viewers]\ncount = 3\nstudy_mb = 10.0\n'
     )
-    assert runner.load(tmp_path).scenario.viewers == Scenario.load(stored).viewers == FEW.viewers
+    assert runner.load(tmp_path).scenario.viewers == FEW.viewers

@@ -101,4 +101,4 @@ def test_the_share_of_members_behind_routers_that_punch_is_exact():
     conditions = Conditions(reachable_percent=40, punching_percent=80)
     assert len(conditions.punching(1, 500)) == 240
     assert conditions.punching(1, 500) < conditions.dial_only(1, 500)
-    assert Conditions(reachable_percent=40).punching(1, 500) == frozenset()
+    assert Conditions(reachable_percent=40).punching(1, 500) == conditions.dial_only(1, 500)
