@@ -52,6 +52,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.logs import set_up_logs
 from meshpacs.node.health.disks import mount_worker
 from meshpacs.node.startup import open_node
+from meshpacs.upgrades.steps import NODE_STEPS, run_steps, upgrade
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.app import web_app
 from meshpacs.web.callers import Callers
@@ -155,6 +156,13 @@ def _reverted(previous: ConfigFile, fault: MeshError) -> ConfigFile:
     return config
 
 
+async def upgrade_home(home: Home) -> None:
+    """Upgrade the home of an earlier release, for as long as that takes."""
+    log.info("upgrading_home")
+    async with _reported_start():
+        await trio.to_thread.run_sync(upgrade, home)
+
+
 async def _serve_once(
     home: Home, config: ConfigFile, only_neighbours: tuple[NodeId, ...], process: Process
 ) -> bool:
@@ -162,7 +170,13 @@ async def _serve_once(
     async with (
         _reported_start() as starting,
         open_node(
-            WholeNode, home, config, only_neighbours=only_neighbours, adds_servers=True
+            WholeNode,
+            home,
+            config,
+            only_neighbours=only_neighbours,
+            adds_servers=True,
+            upgrade=run_steps,
+            before_serving=NODE_STEPS,
         ) as node,
         trio.open_nursery() as admin,  # outlasts the clean stop, whose result `down` awaits
         _clean_stop(node),

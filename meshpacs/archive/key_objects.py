@@ -6,8 +6,6 @@ Their rows are written in the transaction that stores them, so a crash loses non
 from typing import NamedTuple
 
 from meshpacs.archive.context import Storage
-from meshpacs.archive.index.database import IndexTransaction
-from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
 
 
 class KeyObject(NamedTuple):
@@ -18,19 +16,7 @@ class KeyObject(NamedTuple):
 
 
 def new_key_objects(storage: Storage) -> tuple[KeyObject, ...]:
-    """The next batch of unexamined objects. The first call adds those of earlier releases."""
-
-    def add_earlier(tx: IndexTransaction) -> None:
-        tx.con.execute(
-            "INSERT OR IGNORE INTO key_objects SELECT sop_uid, study_uid, '' FROM studies"
-            " CROSS JOIN series USING (study) CROSS JOIN instances USING (series)"
-            " WHERE instr(sop_classes, ?1) AND sop_class = ?1 AND own",
-            (KEY_OBJECT_SELECTION,),
-        )
-        tx.con.execute("INSERT OR IGNORE INTO facts VALUES ('key_objects', x'')")
-
-    if not storage.index.fetch_one("SELECT 1 FROM facts WHERE name = ?", "key_objects"):
-        storage.index.write(add_earlier)
+    """The next batch of unexamined objects."""
     rows = storage.index.fetch_all(
         "SELECT sop_uid, study_uid, came_from FROM key_objects LIMIT 100"
     )

@@ -22,7 +22,7 @@ import click
 
 from meshpacs.admin_client.run_as_service import act_for_caller
 from meshpacs.cli.options import home_option, home_option_of_caller
-from meshpacs.cli.output import Json, Line, Printable, print_json, print_lines
+from meshpacs.cli.output import Json, Line, Printable, print_json, print_lines, warning
 from meshpacs.cli.typed_options import say_readings
 from meshpacs.node.core.home import Home
 
@@ -70,10 +70,22 @@ def _shell(function: Function) -> Callable[..., int]:
     return command
 
 
+def upgrade_if_needed(home: Home) -> None:
+    """Upgrade the home of an earlier release, before a command uses its files."""
+    if home.has_node and home.needs_upgrade:
+        from meshpacs.node.core.logs import set_up_logs
+        from meshpacs.upgrades.steps import upgrade  # imports the whole node
+
+        set_up_logs("warning", "auto")
+        upgrade(home)
+        print_lines(warning(f"Upgraded {home.folder}. Earlier versions refuse it from now on."))
+
+
 def _with_existing_node(function: Function) -> Function:
     @wraps(function)
     def command(home: Home, **options: Any) -> Output:
         home.require_node()
+        upgrade_if_needed(home)
         act_for_caller()
         return function(home=home, **options)
 

@@ -94,7 +94,7 @@ def to_stored(message: str) -> str:
 
 
 def from_stored(stored: str) -> str:
-    """The reverse of `to_stored`. Releases up to 0.3.0 stored only the English text."""
+    """The reverse of `to_stored`. A message without values is stored as its text."""
     import json
 
     try:

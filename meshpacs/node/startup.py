@@ -1,7 +1,8 @@
 """`open_node` opens the files of a home, and runs its node."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TypeVar
 
 import trio
@@ -23,7 +24,6 @@ from meshpacs.node.network import Network
 from meshpacs.node.parts import Stores
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.restrictions.emergency_file import EmergencyFile, OpenEmergencies
-from meshpacs.node.restrictions.former_files import move_decisions
 from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
 from meshpacs.node.service import NodeService
@@ -55,6 +55,8 @@ async def open_node(
     copy_intervals: Intervals | None = None,
     relay_times: RelayTimes | None = None,
     adds_servers: bool = False,
+    upgrade: Callable[[Home], None] = Home.require_upgraded,
+    before_serving: Sequence[Callable[[Node], Awaitable[None]]] = (),
 ) -> AsyncIterator[Node]:
     """Run the node of this home. Leaving the context stops it cleanly.
 
@@ -63,11 +65,13 @@ async def open_node(
     With `only_neighbours` the overlay is frozen: the node connects to these members and accepts no
     other neighbours.
 
+    `upgrade` runs once the home is locked, and `before_serving` once its stores are open.
+
     Members are answered once all parts have started. A caller that passes `adds_servers` sets
     `context.requests.started` itself, once these have started too.
 
     Raises:
-        LocalFault: the home has no node or is in use, or the node cannot listen on an address.
+        LocalFault: the home has no node, is in use or needs an upgrade, or an address is in use.
         Damaged: a file of the home cannot be read.
     """
     if only_neighbours:
@@ -78,7 +82,7 @@ async def open_node(
     check_sqlite()
     with home.lock():
         stored_identity = read_stored_identity(home)
-        home.raise_format()
+        await trio.to_thread.run_sync(upgrade, home)
         values = config.config
         executor = await ArchiveExecutor.open(
             home.archive,
@@ -104,13 +108,14 @@ async def open_node(
                 _closed(WorkItems(home.work_items)) as work_items,
                 _closed(DecisionTable(home.decisions)) as decisions,
             ):
-                move_decisions(home, decisions, emergencies)
                 unreleased = UnreleasedStudies(decisions, executor.archive.unreleased)
                 network = Network(
                     home, config, stored_identity, executor, await executor.boots(), settings
                 )
                 stores = Stores(commitments, notes, decisions, emergencies, work_items, unreleased)
                 service = kind(network, stores, copy_intervals, relay_times)
+                for step in before_serving:
+                    service.before_serving(partial(step, service))
                 async with service.run():
                     if not adds_servers:
                         service.context.requests.started.set()

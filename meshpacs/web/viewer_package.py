@@ -53,13 +53,13 @@ class ViewerPackage(Frozen):
     version: str
     files: frozenset[str]
     """The paths of the viewer's files, relative to its address."""
-    sha512: str = ""
-    """The SHA-512 of the viewer's package. Releases up to 0.3.0 did not store it."""
+    sha512: str
+    """The SHA-512 of the viewer's package."""
 
     @property
     def was_tested(self) -> bool:
         """Whether this or an earlier release of meshpacs was tested with it."""
-        return self.version in TESTED and self.sha512 in ("", TESTED[self.version])
+        return self.sha512 == TESTED.get(self.version)
 
 
 def add_viewer(folder: Path, package: Path, *, untried: bool = False) -> ViewerPackage:

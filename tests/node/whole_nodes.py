@@ -28,6 +28,7 @@ from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
 from meshpacs.query.merge import QueryResult
 from meshpacs.query.query import Query
+from meshpacs.upgrades.steps import NODE_STEPS, run_steps
 from testbed.nodes import free_ports
 from tests.campaigns.lifecycle.hosts import CLOSED_PORT, Host, Simulation, on
 from tests.mesh.fetching.fetch_nodes import instance
@@ -100,6 +101,8 @@ class LocalNode:
                 only_neighbours=self.only_neighbours,
                 copy_intervals=self.copy_intervals,
                 relay_times=self.relay_times,
+                upgrade=run_steps,
+                before_serving=NODE_STEPS if issubclass(self.kind, WholeNode) else (),
             ) as node:
                 task_status.started(node)
                 await node.stopping.wait()

@@ -13,7 +13,6 @@ import msgspec
 
 from meshpacs.archive.index.instance_header import Header, unpack
 from meshpacs.archive.index.program_results import mark_results
-from meshpacs.archive.index.reports import WITH_COPIED_DOCUMENTS
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import Record
@@ -103,21 +102,6 @@ def index_marks(con: sqlite3.Connection, study_uid: str, signer: bytes, signed: 
         for owner in dict(mark.owners) or [None]
     ]
     con.executemany("INSERT INTO added_series VALUES (?, ?, ?, ?, ?)", rows)
-
-
-def index_earlier_marks(con: sqlite3.Connection) -> None:
-    """Add the rows of the manifests that an older release has stored, once."""
-    if con.execute("SELECT 1 FROM facts WHERE name = 'marks'").fetchone():
-        return
-    with con:
-        con.execute("BEGIN IMMEDIATE")
-        for row in con.execute(
-            "SELECT study_uid, origin, signed FROM manifests WHERE study_uid IN"  # noqa: S608
-            " (SELECT study_uid FROM manifests INDEXED BY manifests_study"
-            f"  GROUP BY study_uid HAVING count(*) > 1 UNION {WITH_COPIED_DOCUMENTS})"
-        ):
-            index_marks(con, *row)
-        con.execute("INSERT INTO facts VALUES ('marks', 1)")
 
 
 def listed_origins(con: sqlite3.Connection, study_uid: str) -> tuple[NodeId, ...]:

@@ -23,11 +23,10 @@ from typing import Any, Generic, TypeVar
 
 from meshpacs.archive import vacuum
 from meshpacs.archive.index import interruption
-from meshpacs.archive.index.added_series import index_earlier_marks, index_marks, listed_origins
+from meshpacs.archive.index.added_series import index_marks, listed_origins
 from meshpacs.archive.index.reports import REPORT_INDEX
-from meshpacs.archive.index.sort_keys import SEVERAL_INDEX, add_missing_sort_keys
+from meshpacs.archive.index.sort_keys import SEVERAL_INDEX
 from meshpacs.archive.index.study_ids import STUDY_ID_INDEX
-from meshpacs.archive.index.study_values import add_missing_columns
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.structs import Frozen, Mutable, field
@@ -39,6 +38,9 @@ SCHEMA_VERSION = 1
 
 S3_SCHEMA_VERSION = 2
 """The version if images are in S3. Older releases, which would consider them lost, refuse it."""
+
+MARK_FORMAT = "INSERT OR REPLACE INTO facts VALUES ('format', 3)"
+"""SQL: note that the index is new, or that `upgrades/` has filled its tables."""
 
 BATCH_WRITES = 256
 """Maximum writes that share one commit; far more than there are threads."""
@@ -78,7 +80,7 @@ OUTDATED_TRIGGERS = """
 CREATE TEMP TRIGGER study_outdated AFTER DELETE ON studies
 BEGIN
     SELECT note_outdated(old.study);
-    -- Up to 0.5.0, each patient of a study was indexed with all instances of a common series.
+    -- A text index of 0.5.0, which takes hours to rebuild, mixes the patients of a common series.
     SELECT note_outdated(study) FROM studies WHERE study_uid = old.study_uid;
 END;
 CREATE TEMP TRIGGER instance_outdated AFTER DELETE ON instances
@@ -86,8 +88,7 @@ BEGIN SELECT note_outdated(study) FROM series WHERE series = old.series; END;
 CREATE TEMP TRIGGER version_outdated AFTER UPDATE OF series, content ON instances
 BEGIN SELECT note_outdated(study) FROM series WHERE series IN (old.series, new.series); END;
 """
-"""Temporary triggers that maintain `IndexDatabase.outdated`. They are not stored in the file, which
-older releases must be able to write."""
+"""Temporary triggers that maintain `IndexDatabase.outdated`."""
 
 
 class IndexTransaction(Mutable):
@@ -197,10 +198,8 @@ class IndexDatabase:
         schema = resources.files("meshpacs.archive.index").joinpath("schema.sql").read_text("utf-8")
         # One transaction: one fsync instead of one for each table.
         indexes = f"{REPORT_INDEX}\n{SEVERAL_INDEX}\n{STUDY_ID_INDEX}"
-        self._writer.executescript(f"BEGIN IMMEDIATE;\n{schema}\n{indexes}\nCOMMIT;")
-        add_missing_sort_keys(self._writer)
-        add_missing_columns(self._writer)
-        index_earlier_marks(self._writer)
+        mark = "" if version else f"{MARK_FORMAT};"
+        self._writer.executescript(f"BEGIN IMMEDIATE;\n{schema}\n{indexes}\n{mark}\nCOMMIT;")
         self._writer.execute(f"PRAGMA user_version = {version or SCHEMA_VERSION}")
         (self._transactions,) = self._writer.execute(
             "SELECT coalesce(max(changed), 0) FROM studies"

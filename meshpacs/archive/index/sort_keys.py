@@ -4,7 +4,6 @@ import heapq
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from meshpacs.archive.index.instance_header import unpack
 from meshpacs.dataset.attributes import Record
 from meshpacs.query.order import (
     AGE,
@@ -40,19 +39,6 @@ def write_sort_keys(con: sqlite3.Connection, study: int, record: Record) -> None
     """Write the keys of a new or changed study."""
     keys = (sort_key(record, column) for column in COLUMNS)
     con.execute("INSERT OR REPLACE INTO sort_keys VALUES (?, ?, ?, ?, ?, ?)", (study, *keys))
-
-
-def add_missing_sort_keys(con: sqlite3.Connection) -> None:
-    """Write the keys of the studies that a release before 0.3.0 has stored."""
-    counts = "SELECT (SELECT count(*) FROM studies) > (SELECT count(*) FROM sort_keys)"
-    if not con.execute(counts).fetchone()[0]:
-        return
-    con.execute("BEGIN IMMEDIATE")
-    for study, packed in con.execute(
-        "SELECT study, record FROM studies WHERE study NOT IN (SELECT study FROM sort_keys)"
-    ):
-        write_sort_keys(con, study, unpack(packed))
-    con.execute("COMMIT")
 
 
 def sorted_studies(

@@ -1,7 +1,4 @@
-"""The index of Study IDs, which SQLite reads from each study's MessagePack record.
-
-An index of an expression, unlike a new column, stays right while an older release writes.
-"""
+"""The index of Study IDs, which SQLite reads from each study's MessagePack record."""
 
 from meshpacs.dataset.attributes import tag_of
 

@@ -82,14 +82,6 @@ class InstanceValues(NamedTuple):
     """The attributes come from the rows of its study and series, not from a file."""
 
 
-def add_missing_columns(con: sqlite3.Connection) -> None:
-    """Extend a table that was made with the study attributes alone."""
-    present = {row[1] for row in con.execute("PRAGMA table_info(study_values)")}
-    for column in ("patient", "series_record"):
-        if column not in present:
-            con.execute(f"ALTER TABLE study_values ADD COLUMN {column} BLOB")
-
-
 def values_of(header: Header, series_record: bytes | None) -> StudyValues:
     """The values of an instance in a series with this record; None if it begins the series."""
     values = _values(header.sop_class, header.modality, header.record)

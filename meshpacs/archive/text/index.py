@@ -464,7 +464,8 @@ class TextIndex:
     def scrub(self) -> bool:
         """Overwrite the words of removed studies in the file; False if there are none."""
         with self._writing, vacuum.writing(self.path), self._open() as (con, _):
-            if not self._is_scrubbed and _needs_rebuild(con):  # as 0.5.0 may have left the file
+            # 0.5.0 may have left removed words. A rebuild takes too long for an upgrade step.
+            if not self._is_scrubbed and _needs_rebuild(con):
                 con.execute("INSERT OR IGNORE INTO unscrubbed VALUES (1)")
             if not con.execute("SELECT 1 FROM unscrubbed").fetchone():
                 self._is_scrubbed = True

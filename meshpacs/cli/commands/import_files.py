@@ -11,7 +11,7 @@ import click
 
 from meshpacs.admin_client.transport import Client, NodeNotRunning
 from meshpacs.admin_client.wording import plural, size
-from meshpacs.cli.node_command import Answer, Output, caller_command
+from meshpacs.cli.node_command import Answer, Output, caller_command, upgrade_if_needed
 from meshpacs.cli.output import Json, Line, Lines, listed, progress_text, warning
 from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError, Refused
@@ -196,6 +196,7 @@ def _import_events(home: Home, paths: list[Path], issuer: str) -> Iterator[Itera
             from meshpacs.node.incoming.receiver import import_offline
 
             try:
+                upgrade_if_needed(home)
                 importing = stack.enter_context(import_offline(home, paths, issuer))
                 events = _offline_events(importing, home)
             except LocalFault as fault:

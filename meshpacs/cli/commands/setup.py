@@ -4,6 +4,7 @@ from functools import partial
 
 import click
 
+from meshpacs.cli.node_command import upgrade_if_needed
 from meshpacs.cli.node_imports import import_node
 from meshpacs.cli.options import home_option
 from meshpacs.cli.output import print_lines, warning
@@ -46,6 +47,7 @@ def setup(home: Home) -> int:
         print_lines(OPEN.format(url=url, port=urlsplit(url).port))
 
     check_sqlite()
+    upgrade_if_needed(home)
     with home.lock():  # refuses a running node, and creates the folder
         is_done = next_step(home) is Step.DONE
     set_up_logs("warning", "auto")

@@ -81,11 +81,14 @@ def up(only_neighbour: tuple[NodeId, ...], home: Home, **options: Any) -> int:
     import trio
 
     from meshpacs.common.logger import log
-    from meshpacs.daemon import serve
+    from meshpacs.daemon import serve, upgrade_home
     from meshpacs.node.core.config_file import ConfigFile
     from meshpacs.node.core.logs import log_warnings_without_text, set_up_logs
 
     home.require_node()
+    if home.needs_upgrade:  # already here, because a step may change config.toml
+        set_up_logs(options["log_level"] or "info", options["log_format"] or "auto")
+        trio.run(upgrade_home, home)
     config = ConfigFile(home.config, config_fields(options))
     set_up_logs(config.config.log_level, config.config.log_format)
     log_warnings_without_text()

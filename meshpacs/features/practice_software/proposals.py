@@ -468,13 +468,6 @@ class ProposalWatcher(Component):
         self._forgotten: set[Micros] = set()
         """The confirmed changes, and the undone ones, that the store is known to follow."""
 
-    async def adopt_stored(self) -> None:
-        """Keep the proposals of releases up to 0.5.0, which stored no announcements."""
-        announced = await self._store.announced_ids()
-        for proposal in await self._store.proposals():
-            if proposal.old.number not in announced:
-                await adopt(self._node, proposal)
-
     async def _refresh_all(self) -> None:
         context = self._node.context
         numbers = await self._store.announced_ids()

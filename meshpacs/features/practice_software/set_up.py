@@ -32,6 +32,7 @@ class PracticeSoftware(Component):
 
     _node: NodeService
     _reports: Reports
+    filing: Filing
     results: Results
     result_watcher: ResultWatcher
     gdt: GdtFolder
@@ -74,7 +75,6 @@ def set_up(node: NodeService, reports: Reports, migration: Migration) -> Practic
         context, outbox, reports, node.performed_steps, node.practice_store, filing, node.decisions
     )
     proposals = ProposalWatcher(node)
-    node.before_serving(proposals.adopt_stored)
     node.decisions.follow(proposals.reconcile, Home.practice)
     node.decisions.follow(filing.reconcile, Home.results)
     node.decisions.sent_results = outbox.count_filed
@@ -83,4 +83,4 @@ def set_up(node: NodeService, reports: Reports, migration: Migration) -> Practic
         Report.HEALTH, results.problems, kind=ProblemKind.RESULTS, before=node.rejections.problems
     )
     gdt = GdtFolder(node, outbox)
-    return PracticeSoftware(node, reports, results, watcher, gdt, RecentCallers())
+    return PracticeSoftware(node, reports, filing, results, watcher, gdt, RecentCallers())

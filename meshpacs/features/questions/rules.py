@@ -81,7 +81,7 @@ class QuestionRules(Component):
         """Withdraw a question if a study is now another person's. Otherwise, note its patients."""
         uids = sent.study_uids
         is_same = self._decisions.is_same
-        before = dict(zip(uids, sent.patients, strict=False))  # 0.5.0 has stored none
+        before = dict(zip(uids, sent.patients, strict=False))  # may be empty; filled below
         now = {uid: self.patients(uid) or before.get(uid, ()) for uid in uids}
         agreed = dict(zip(uids, sent.consent_of, strict=False))
         for uid in (uid for uid in before if before[uid] and before[uid] != now[uid]):

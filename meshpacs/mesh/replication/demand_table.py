@@ -23,7 +23,7 @@ from meshpacs.mesh.replication.study_ages import StudyAges
 Use = tuple[str, NodeId, int]
 """Study Instance UID, the clinic that has used the study, and the day since 1970."""
 
-# Release 0.2.0 has a row for each day on which a clinic has retrieved a study.
+# A clinic has several rows if its uses were reported out of order.
 _LATEST = "SELECT study_uid, max(day) FROM retrievals WHERE {} GROUP BY study_uid, clinic"
 
 

@@ -155,7 +155,7 @@ CREATE TABLE IF NOT EXISTS displaced (
     PRIMARY KEY (study, holder)
 ) WITHOUT ROWID;
 
--- A trigger, so that no study inherits these rows with the number of one that 0.5.0 has removed.
+-- No study may inherit these rows with the number of a removed one.
 CREATE TRIGGER IF NOT EXISTS forget_moves AFTER DELETE ON studies BEGIN
     DELETE FROM ages WHERE study = OLD.study;
     DELETE FROM moving WHERE study = OLD.study;

@@ -2,8 +2,7 @@
 
 Studies with the same owner and holders have the same `Placement`, and a node has few placements.
 For each one, a row has the number of its studies and their digests. Triggers list the studies whose
-leases have changed, and `update` moves these from their old total to their new one. The triggers
-are part of the file, so they also list the changes that an earlier release makes.
+leases have changed, and `update` moves these from their old total to their new one.
 """
 
 import sqlite3

@@ -24,7 +24,7 @@ class StudyAges:
         self._owned = owned_by(node)
 
     def undated(self) -> list[str]:
-        """The own studies without a date, such as those that an older release has listed."""
+        """The own studies without a date, such as those taken over from a former owner."""
         rows = self._con.execute(
             f"SELECT study_uid FROM studies WHERE {self._owned}"  # noqa: S608
             " AND study NOT IN (SELECT study FROM ages)"

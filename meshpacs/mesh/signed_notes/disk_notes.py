@@ -16,13 +16,6 @@ from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, InBatch, Signe
 
 ON_DISK = (Act.BATCH, Act.BATCH_APPROVE, Act.BATCH_RECEIPT, Act.RECORDED)
 
-COLUMNS = {
-    "act": "TEXT",  # NULL for a note that is kept in memory
-    "signer": "BLOB",
-    "studies": "INTEGER",  # of a batch
-    "pending": "INTEGER",  # a batch that needs approval; a newest receipt with undeleted copies
-}
-
 SCHEMA = (
     "CREATE INDEX IF NOT EXISTS notes_in_memory ON notes (number) WHERE act IS NULL",
     "CREATE INDEX IF NOT EXISTS pending_notes ON notes (number) WHERE pending",
@@ -55,9 +48,6 @@ class DiskNotes:
         """`query` reads committed rows in any thread; without it, `con` is used."""
         self._con = con
         self._query = query or self._query_own
-        present = {name for _, name, *_ in con.execute("PRAGMA table_info(notes)")}
-        for name in [name for name in COLUMNS if name not in present]:
-            con.execute(f"ALTER TABLE notes ADD COLUMN {name} {COLUMNS[name]}")
         for statement in SCHEMA:
             con.execute(statement)
         self.totals: dict[tuple[bytes, str], tuple[int, int]] = {}

@@ -46,7 +46,11 @@ CREATE TABLE IF NOT EXISTS notes (
     by_founder INTEGER NOT NULL,
     learnt_s   INTEGER NOT NULL,  -- when this node got it
     counted_s  INTEGER NOT NULL,  -- the time that counts for the hourly limit of withdrawals
-    over       INTEGER NOT NULL   -- an erasure or restriction beyond that limit
+    over       INTEGER NOT NULL,  -- an erasure or restriction beyond that limit
+    act        TEXT,              -- NULL for a note that is kept in memory; see disk_notes.py
+    signer     BLOB,
+    studies    INTEGER,           -- of a batch
+    pending    INTEGER            -- a batch that needs approval; a newest receipt with copies left
 );
 
 -- When this node last compared its notes with each member.
@@ -97,7 +101,7 @@ class NoteTable:
         """The cached result of `groups`, which is valid until a note is added."""
         self.revision = object()
         """Replaced whenever a note is added, except for the daily digests of audit logs."""
-        # One transaction: notes that an earlier release has stored may be indexed here.
+        # One transaction: signed notes whose act was unknown on arrival are indexed here.
         con.execute("SAVEPOINT loading")
         self.disk = DiskNotes(con, query)
         self.notes = StudyNotes(spares, has_left, self.disk)
@@ -108,7 +112,7 @@ class NoteTable:
         for number, packed, by_founder, learnt_s, counted_s, was_over in rows.fetchall():
             signed = stored_note(packed, by_founder=bool(by_founder))
             over = bool(was_over)
-            if signed.note.act == Act.BATCH:  # that release has not applied the hourly limit
+            if signed.note.act == Act.BATCH:  # the hourly limit was not applied to it then
                 over = self._is_over(signed, counted_s)
                 con.execute("UPDATE notes SET over = ? WHERE number = ?", (over, number))
             self._remember(number, signed, learnt_s, counted_s, over=over)

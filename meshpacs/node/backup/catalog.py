@@ -95,6 +95,14 @@ class SavedStudy(Mutable):
         return counting_parts([read_body(read_signed(packed).manifest) for packed in signed])
 
 
+def add_note_columns(con: sqlite3.Connection) -> None:
+    """Extend the notes of a backup or a home from before 0.4.0, so that `NoteTable` reads them."""
+    present = {name for _, name, *_ in con.execute("PRAGMA table_info(notes)")}
+    for column in ("act TEXT", "signer BLOB", "studies INTEGER", "pending INTEGER"):
+        if present and column.split()[0] not in present:
+            con.execute(f"ALTER TABLE notes ADD COLUMN {column}")
+
+
 class Decisions(Frozen):
     """The signed notes that decide which images of one node's backup are erased or restricted."""
 
@@ -109,6 +117,7 @@ class Decisions(Frozen):
         if path is not None:
             with closing(open_index(path)) as stored:
                 stored.backup(con)
+            add_note_columns(con)
         table: NoteTable = NoteTable(
             con,
             lambda note: node in table.notes.line_of(note.by),

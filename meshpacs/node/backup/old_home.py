@@ -14,13 +14,14 @@ from meshpacs.archive.writers.restoring import SavedCorrection
 from meshpacs.common.disk import sqlite_uri
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
 from meshpacs.common.ids import Digest, Micros, NodeId
+from meshpacs.common.json_file import JsonFile
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Frozen
 from meshpacs.node.backup.folder import INDEX, BackupFolder, open_index
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.restrictions import table
-from meshpacs.node.restrictions.former_files import read_former
 from meshpacs.node.restrictions.unreleased import LISTED
 from meshpacs.node.restrictions.views import Consent
 
@@ -35,6 +36,18 @@ class OldImage(NamedTuple):
     sop_uid: str
     own: bool
     arrived_us: Micros
+
+
+class FormerList(Frozen):
+    """The patients in `restrictions.json` or `opt-outs.json` of an old home, up to 0.3.0."""
+
+    patients: tuple[table.Objection, ...] = ()
+    lifted: tuple[PatientId, ...] = ()
+    searched: tuple[str, ...] = ()
+
+
+def read_former(path: Path) -> FormerList:
+    return JsonFile(path, FormerList, "enter its patients again").now
 
 
 class OldHome:

@@ -154,7 +154,7 @@ class RestoredHome(Component):
     def _write_acknowledgement(self) -> None:
         with self._writing:
             self._heard.write(HeardMembers(is_acknowledged=True))
-            self._awaits_all = True  # a restore by release 0.5.0 has not written that file
+            self._awaits_all = True  # as at a start with that file
 
     # ------------------------------------------------------------ what may leave
 

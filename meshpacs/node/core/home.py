@@ -22,13 +22,15 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.text_files import decoded
 from meshpacs.windows.service_home import installed_home
 
-HOME_FORMAT = 2
-"""The version of the home's format.
+HOME_FORMAT = 3
+"""The version of the home's format, which `mesh.json` has as `format`.
 
-A release increases it if it stores something that older versions would damage. That release writes
-the new number as `format` into `mesh.json` before it changes a home. Format 2 began with
-release 0.5.0: older releases would ignore decisions that it has stored.
+A release increases it if it has new steps in `upgrades/`, or stores something that older versions
+would damage. These refuse a home with a higher number.
 """
+
+UPGRADING = "upgrading"
+"""The key that `mesh.json` has from the first step of an upgrade until after the last."""
 
 
 SERVICE_HOME = installed_home() or Path("/var/lib/meshpacs")
@@ -245,11 +247,26 @@ class Home(HomeLayout):
         document = {"format": str(HOME_FORMAT), **facts}
         disk.write_durably(self.mesh_file, json.dumps(document, indent=1).encode() + b"\n")
 
-    def raise_format(self) -> None:
-        """Make older releases refuse this home. Call it before a node changes anything in it."""
-        if (facts := self.facts()).pop("format", "1") != str(HOME_FORMAT):
-            with disk.disk_faults(self.folder):
-                self.write_mesh_file(facts)
+    @property
+    def needs_upgrade(self) -> bool:
+        """Whether this is the home of an earlier release, or its upgrade was interrupted."""
+        facts = self.facts()
+        return facts.get("format") != str(HOME_FORMAT) or UPGRADING in facts
+
+    def set_format(self, *, is_upgraded: bool) -> None:
+        """Make older releases refuse this home. Needs the lock."""
+        facts = self.facts() | {"format": str(HOME_FORMAT), UPGRADING: "true"}
+        if is_upgraded:
+            del facts[UPGRADING]
+        self.write_mesh_file(facts)
+
+    def require_upgraded(self) -> None:
+        """Raise LocalFault if the stores of this home may not have today's format."""
+        if self.needs_upgrade:
+            raise LocalFault(
+                "{folder} is the home of an earlier version.",
+                "Start its node with `meshpacs up`, which upgrades it.",
+            ).format(folder=self.folder)
 
     def facts(self) -> dict[str, str]:
         """Read `mesh.json`.

@@ -24,7 +24,7 @@ class PendingChange(Frozen):
     detail: str
     """The text for the audit log; empty if only the credentials are new."""
     removed: tuple[str, ...] | str = ()
-    """The credentials that the change has removed. Before release 0.5.0 it was one, or ""."""
+    """The removed credentials. A backup before 0.5.0, which `restore` adds to, has one or ""."""
     added: tuple[str, ...] = ()
 
 

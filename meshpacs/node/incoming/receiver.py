@@ -361,6 +361,7 @@ def import_offline(home: Home, paths: Sequence[Path], issuer: str = "") -> Itera
         Unavailable: the archive is missing, or the disk is full, read-only or failing.
     """
     home.require_node()
+    home.require_upgraded()
     config = load_config(home.config)
     check_sqlite()
     with (

@@ -152,7 +152,7 @@ class DecisionTable:
         self._con = open_sqlite(path, SCHEMA)[0] if path.exists() else None
         self._closed = False
         if (damaged := path.with_name(f"{path.name}.damaged")).exists():
-            self._close()
+            self.disconnect()
             raise Damaged(
                 "{path} was damaged. It has the restrictions, opt-outs, consents and unreleased "
                 "studies.",
@@ -168,9 +168,9 @@ class DecisionTable:
         """A callback that gets the Patient IDs whose consent may have changed."""
 
     async def close(self) -> None:
-        await trio.to_thread.run_sync(self._close, abandon_on_cancel=True)
+        await trio.to_thread.run_sync(self.disconnect, abandon_on_cancel=True)
 
-    def _close(self) -> None:
+    def disconnect(self) -> None:
         with self._lock:
             self._closed = True
             if self._con is not None:

@@ -9,7 +9,6 @@ from enum import IntEnum, StrEnum
 from typing import Any
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
 from meshpacs.common.structs import Frozen
 
 Json = Mapping[str, Any]
@@ -145,24 +144,10 @@ def _canceled(item: Json, reasons: Json, now: str) -> Json:
 
 def shown(item: Json) -> Json:
     """A work item as clients get it. Only its performer knows the Transaction UID."""
-    whole = {tag: {"vr": vr} for tag, vr in RETURNED.items()} | _without_deep(item, 0)
+    whole = {tag: {"vr": vr} for tag, vr in RETURNED.items()} | dict(item)
     if not first_value(whole, WORKLIST_LABEL):
         whole[WORKLIST_LABEL] = DEFAULT_LABEL
     return {tag: whole[tag] for tag in sorted(whole) if tag != TRANSACTION_UID}
-
-
-def _without_deep(item: Json, depth: int) -> dict[str, Any]:
-    """Empty the sequences nested beyond the limit.
-
-    Release 0.2.0 accepted private ones of any depth.
-    """
-    result = dict(item)
-    for tag, attribute in item.items():
-        if isinstance(attribute, dict) and attribute.get("vr") == "SQ" and attribute.get("Value"):
-            items = attribute["Value"] if depth < MAX_SEQUENCE_DEPTH else ()
-            inner = [_without_deep(item, depth + 1) for item in items if isinstance(item, dict)]
-            result[tag] = {"vr": "SQ", "Value": inner}
-    return result
 
 
 def new_item(item: Json, uid: str, now: str) -> Json:

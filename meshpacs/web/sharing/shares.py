@@ -84,7 +84,7 @@ class Share(Frozen):
     marks: bool = False
     """Whether its visitors may store annotations on the images in the archive."""
     decisions: frozenset[str] | None = None
-    """`ShareRules.decisions` at creation. Release 0.2.0 recorded neither this nor `patients`."""
+    """`ShareRules.decisions` at creation. For a link of 0.2.0, only the notes' times can tell."""
     patients: frozenset[str] | None = None
     """`ShareRules.patients` when the link was made."""
     download: bool = False

@@ -72,7 +72,7 @@ def _agree(one: OrderNumbers, other: OrderNumbers, names: Iterable[str]) -> bool
 
 
 def _given(order: PlacedOrder) -> OrderNumbers:
-    """The values that an order's sender has given. 0.4.0 has stored three of them elsewhere."""
+    """The values that an order's sender has given. Those that `numbers` lacks are derived."""
     numbers = order.numbers
     accession = "" if _MADE_UP.fullmatch(order.accession) else order.accession
     service = numbers.service or order.details.get("service", "")

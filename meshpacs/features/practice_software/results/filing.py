@@ -90,7 +90,7 @@ class Filing(Component):
             for patient in (study.patients if study else ())
             for alias in self._decisions.known_as(patient)
         ]
-        if study and await self._is_wrong_entry(study):
+        if study and await self.is_wrong_entry(study):
             _, released_for = await self.outbox.doubt(study_uid)
             now = replace(now, is_wrong_entry=released_for != _digest_of(study.patient))
         fates: dict[Fate, list[Filed]] = {fate: [] for fate in Fate}
@@ -121,25 +121,6 @@ class Filing(Component):
         latest = self._decisions.identities.latest(patient, study_uid)
         return await as_announced(self._node, self._decisions.known_as(latest)[0], study_uid)
 
-    async def adopt_sent(self) -> None:
-        """Note the results that 0.4.0 has sent, as being in the chart of the present patient.
-
-        Those that it has queued are still sent without staff, even for an imported study.
-        """
-        context = self._context
-        outbox = self.outbox
-        if not await outbox.is_before_update():
-            return
-        for uid in {row.study_uid for row in await outbox.in_state(ResultState.WAITING)}:
-            if (study := await own_study(context, uid)) and not await self.is_reassigned(study):
-                await self.release(uid)
-        for row in await outbox.sent_before_update():
-            study = await own_study(context, row.study_uid)
-            if study and await self._is_wrong_entry(study):
-                await self.release(study.uid)
-            await self._file_as_sent(row)
-        await outbox.note_updated()
-
     async def _recall_sent(self, resolver: Resolver) -> None:
         """Note again the results that were forgotten with an erasure that has been stopped."""
         forgotten = await self.outbox.forgotten(
@@ -149,9 +130,9 @@ class Filing(Component):
         for row in await self._context.executor.read(
             lambda: [message for message in forgotten if is_back(message.study_uid)]
         ):
-            await self._file_as_sent(row)
+            await self.file_as_sent(row)
 
-    async def _file_as_sent(self, row: ResultView) -> None:
+    async def file_as_sent(self, row: ResultView) -> None:
         """Note a result as being in the present patient's chart, if it is still in the archive."""
         context = self._context
         report = row.report_uid
@@ -281,7 +262,7 @@ class Filing(Component):
                 is_owner_unknown=not has_own_id
                 and await self._is_owner_unknown(study, is_signed_here=is_signed_here),
                 is_reassigned=await self.is_reassigned(study),
-                is_wrong_entry=await self._is_wrong_entry(study),
+                is_wrong_entry=await self.is_wrong_entry(study),
                 awaits_new_id=await awaits_new_id(self._node, patient, study.uid),
                 was_withdrawn=withdrawals > 0,
                 is_released=released_for == _digest_of(patient),
@@ -323,7 +304,7 @@ class Filing(Component):
         if study := await own_study(self._context, study_uid):
             await self.outbox.release(study_uid, _digest_of(study.patient))
 
-    async def _is_wrong_entry(self, study: OwnStudy) -> bool:
+    async def is_wrong_entry(self, study: OwnStudy) -> bool:
         steps = self._node.performed_steps
         return await steps.is_wrong_entry(study.uid, study.accession, study.patient.number)
 

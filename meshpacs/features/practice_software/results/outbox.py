@@ -37,17 +37,11 @@ CREATE TABLE IF NOT EXISTS results (
 ) STRICT;
 CREATE INDEX IF NOT EXISTS results_state ON results (state);
 CREATE INDEX IF NOT EXISTS results_study ON results (study_uid);
-CREATE TABLE IF NOT EXISTS orders (
-    study_uid TEXT NOT NULL, channel TEXT NOT NULL, name TEXT NOT NULL, patient_id TEXT NOT NULL,
-    document BLOB NOT NULL, PRIMARY KEY (study_uid, channel)
-) STRICT;
 CREATE TABLE IF NOT EXISTS answered (
     study_uid TEXT NOT NULL, channel TEXT NOT NULL, name TEXT NOT NULL, patient_id TEXT NOT NULL,
     document BLOB NOT NULL, UNIQUE (study_uid, name)
 ) STRICT;
 CREATE INDEX IF NOT EXISTS answered_name ON answered (name);
-INSERT OR IGNORE INTO answered SELECT * FROM orders;  -- 0.4.0 had one order for each study
-DROP TABLE orders;
 CREATE TABLE IF NOT EXISTS filed (
     id TEXT PRIMARY KEY, study_uid TEXT NOT NULL, is_confirmed INTEGER NOT NULL,
     withdrawal TEXT NOT NULL, document BLOB NOT NULL
@@ -58,6 +52,7 @@ CREATE TABLE IF NOT EXISTS doubts (
 ) STRICT;
 CREATE TABLE IF NOT EXISTS channels (name TEXT PRIMARY KEY, since_us INTEGER NOT NULL) STRICT;
 CREATE TABLE IF NOT EXISTS position (changed INTEGER NOT NULL, study INTEGER NOT NULL) STRICT;
+PRAGMA user_version = 1;
 """
 
 WITHDRAWAL = "withdrawal"
@@ -206,19 +201,6 @@ class Outbox(SqliteStore):
         """The sent results of those `forgotten_studies` that are among these."""
         # The plus keeps SQLite from reading all sent results by the index of the states.
         return await self._select(f"study_uid {_AMONG} AND +{_FORGOTTEN}", json.dumps(list(among)))
-
-    async def is_before_update(self) -> bool:
-        """Whether 0.4.0 has written the file, and `note_updated` has not been called since."""
-        return self.exists and await self.execute("PRAGMA user_version") == [(0,)]
-
-    async def sent_before_update(self) -> list[ResultView]:
-        """The results that 0.4.0 has sent, the newest first."""
-        unfiled = "state = ? AND id NOT IN (SELECT id FROM filed)"
-        return list(reversed(await self._select(unfiled, ResultState.SENT)))
-
-    async def note_updated(self) -> None:
-        if self.exists:
-            await self.execute("PRAGMA user_version = 1")
 
     # ------------------------------------------------------------ results
 

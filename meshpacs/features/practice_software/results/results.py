@@ -160,8 +160,7 @@ class Results(Component):
         await self._review_held(channel)
         rows = await self.outbox.in_state(ResultState.WAITING)
         tried_s = self._tried_s[channel]
-        if waiting := [row for row in rows if row.channel is channel]:
-            await self._filing.adopt_sent()  # the watcher may not have started yet
+        waiting = [row for row in rows if row.channel is channel]
         for uid in tried_s.keys() - {row.study_uid for row in waiting}:
             del tried_s[uid]
         for row in sorted(waiting, key=lambda row: tried_s.get(row.study_uid, 0)):

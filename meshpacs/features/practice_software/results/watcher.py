@@ -73,9 +73,7 @@ class ResultWatcher(Component):
         if self._since is None or on != self._since.keys():
             if on:
                 await outbox.set_position(self._changes.position)
-            since = await outbox.set_channels(on, self._looked_us)
-            await self._filing.adopt_sent()  # after the line above, which may make the file
-            self._since = since
+            self._since = await outbox.set_channels(on, self._looked_us)
         self._looked_us = now_us
         if on:
             await self._changes.poll()

@@ -1,0 +1,53 @@
+"""The steps for worklist entries, the viewer's description and the sent alerts."""
+
+import json
+import time
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from meshpacs.common.disk import write_durably
+from meshpacs.node.core.home import Home
+from meshpacs.node.worklist.entry_files import DT_FORMAT, MODIFIED
+from meshpacs.web.viewer_package import TESTED
+
+
+def date_worklist_entries(home: Home) -> None:
+    """Releases before 0.5.0 did not store when an entry was changed."""
+    for path in sorted(home.scheduled.glob("*.json")):
+        if (entry := _read(path, dict)) and MODIFIED not in entry:
+            with suppress(ValueError, LookupError, TypeError):  # the worklist reports such a file
+                step = entry["ScheduledProcedureStepSequence"][0]
+                day = time.strptime(step["ScheduledProcedureStepStartDate"], "%Y%m%d")
+                # A restore renews the file's time, but an entry is hardly changed after its day.
+                changed_s = min(path.stat().st_mtime, time.mktime(day) + 24 * 3600)
+                changed = datetime.fromtimestamp(changed_s, UTC).astimezone()
+                _write(path, entry | {MODIFIED: f"{changed:{DT_FORMAT}}"})
+
+
+def add_viewer_digest(home: Home) -> None:
+    """Releases up to 0.3.0 knew a tested viewer by its version alone."""
+    path = home.viewer / "viewer.json"
+    if (viewer := _read(path, dict)) and "sha512" not in viewer:
+        _write(path, viewer | {"sha512": TESTED.get(str(viewer.get("version")), "")})
+
+
+def drop_alerts_without_key(home: Home) -> None:
+    """Releases up to 0.3.0 stored no problem's identity. Those that last are sent once more."""
+    alerts = _read(home.notified, list)
+    kept = [alert for alert in alerts if isinstance(alert, dict) and alert.get("key")]
+    if kept != alerts:
+        _write(home.notified, kept)
+
+
+def _read(path: Path, kind: type) -> Any:
+    """The document in a file; an empty one if the file is missing, damaged or of another kind."""
+    with suppress(OSError, ValueError, RecursionError):
+        if isinstance(document := json.loads(path.read_bytes()), kind):
+            return document
+    return kind()
+
+
+def _write(path: Path, document: object) -> None:
+    write_durably(path, json.dumps(document, ensure_ascii=False, indent=1).encode())
