@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
+from meshpacs.upgrades import indexes, practice_software
 from testbed.nodes import NotHere
 from tests import schemas
 from tests.releases import COMMITS, PREVIOUS_RELEASE, unpack
@@ -78,7 +79,8 @@ def test_an_updated_home_has_the_triggers_and_indexes_of_a_new_one(tmp_path, pre
     environment = os.environ | {"PYTHONPATH": str(tmp_path)}
     printed = subprocess.check_output([sys.executable, "-P", schemas.__file__], env=environment)
     released = triggers_and_indexes(json.loads(printed))
-    dropped = set(re.findall(r"DROP \w+ (?:IF EXISTS )?(\w+)", "\n".join(present)))
+    scripts = *present, *indexes.BEFORE_0_7_0, practice_software.MOVE_ORDERS
+    dropped = set(re.findall(r"DROP \w+ (?:IF EXISTS )?(\w+)", "\n".join(scripts)))
     kept = {each for each in released if not {each.name, table_of(each)} & dropped}
     assert kept
     assert kept - triggers_and_indexes(present) == set()

@@ -1,29 +1,13 @@
-"""The steps for worklist entries, the viewer's description and the sent alerts."""
+"""The steps for the viewer's description and the sent alerts."""
 
 import json
-import time
 from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from meshpacs.common.disk import write_durably
 from meshpacs.node.core.home import Home
-from meshpacs.node.worklist.entry_files import DT_FORMAT, MODIFIED
 from meshpacs.web.viewer_package import TESTED
-
-
-def date_worklist_entries(home: Home) -> None:
-    """Releases before 0.5.0 did not store when an entry was changed."""
-    for path in sorted(home.scheduled.glob("*.json")):
-        if (entry := _read(path, dict)) and MODIFIED not in entry:
-            with suppress(ValueError, LookupError, TypeError):  # the worklist reports such a file
-                step = entry["ScheduledProcedureStepSequence"][0]
-                day = time.strptime(step["ScheduledProcedureStepStartDate"], "%Y%m%d")
-                # A restore renews the file's time, but an entry is hardly changed after its day.
-                changed_s = min(path.stat().st_mtime, time.mktime(day) + 24 * 3600)
-                changed = datetime.fromtimestamp(changed_s, UTC).astimezone()
-                _write(path, entry | {MODIFIED: f"{changed:{DT_FORMAT}}"})
 
 
 def add_viewer_digest(home: Home) -> None:

@@ -29,7 +29,6 @@ STEPS: tuple[Callable[[Home], None], ...] = (
     stores.count_grants,
     stores.limit_work_item_depth,
     practice_software.convert_outbox,
-    json_files.date_worklist_entries,
     json_files.add_viewer_digest,
     json_files.drop_alerts_without_key,
 )

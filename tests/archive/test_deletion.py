@@ -20,6 +20,7 @@ from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.dataset.attributes import Level
 from meshpacs.query.query import Query
+from meshpacs.upgrades.indexes import complete_index
 from tests.dataset.small_files import blobs, instance, take
 
 ONE, TWO = "1.2.3.1", "1.2.3.2"
@@ -264,5 +265,7 @@ def test_an_update_removes_only_the_rows_of_losses_that_have_ended(
         lose(archive, TWO)
         take(archive, instance("1.1"))
         assert len(traces_of_losses(archive)) == 3
+        archive._storage.index.execute("DELETE FROM facts WHERE name = 'format'")
+    complete_index(tmp_path / "index.sqlite")
     with Archive.open(tmp_path) as archive:
         assert traces_of_losses(archive) == ("2.1", TWO)

@@ -1,12 +1,7 @@
 """The decisions of release 0.3.0 move into the table, whole and once."""
 
-import json
-import sqlite3
-from contextlib import closing
-
 import pytest
 
-from meshpacs.common.disk import write_secret
 from meshpacs.common.errors import Damaged
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import CollectionReader
@@ -15,24 +10,9 @@ from tests.node.backup.backed_up_nodes import save
 from tests.node.backup.test_old_home_import import imported
 from tests.node.restrictions.test_covered_studies import receive, withheld
 from tests.node.whole_nodes import local_mesh
+from tests.upgrades.old_homes import write_former_files
 
 pytestmark = pytest.mark.expensive
-
-
-def write_former_files(home):
-    def entry(number):
-        return {"patient": {"number": number, "issuer": ""}, "by": "eva", "at_us": 5}
-
-    restrictions = {
-        "patients": [entry("1")], "opened": [], "lifted": [entry("4")["patient"]],
-        "borrowed": [{"study_uid": "1.9", "until_s": 2**32}], "searched": ["1"],
-    }  # fmt: skip
-    write_secret(home.restrictions_file, json.dumps(restrictions).encode())
-    write_secret(home.opt_outs_file, json.dumps({"patients": [entry("2")]}).encode())
-    with closing(sqlite3.connect(home.unreleased)) as con, con:
-        for name, uid in (("unreleased", "1.3"), ("released", "1.4")):
-            con.execute(f"CREATE TABLE {name} (key INTEGER PRIMARY KEY, study_uid TEXT NOT NULL)")
-            con.execute(f"INSERT INTO {name} VALUES (1, ?)", (uid,))
 
 
 @pytest.fixture
@@ -76,6 +56,8 @@ async def test_damaged_opt_outs_stop_research_until_they_are_repaired(old):
     with pytest.raises(Damaged):
         await old.service.gate.withheld(CollectionReader())
     old.home.opt_outs_file.write_bytes(good)
+    await old.stop()
+    await old.start()
     assert "1.2" in await old.service.gate.withheld(CollectionReader())
 
 

@@ -5,6 +5,7 @@
 
 import json
 import os
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -60,7 +61,7 @@ def entry_files(home: Home) -> list[EntryFile]:
 
 
 @lru_cache(maxsize=2 * MAX_SCHEDULED_ENTRIES)
-def _read(path: str, _version: tuple[int, int, int]) -> EntryFile:
+def _read(path: str, version: tuple[int, int, int]) -> EntryFile:
     """Read an entry, cached for each version of its file.
 
     The cache is needed because each new entry is compared with all others.
@@ -70,7 +71,11 @@ def _read(path: str, _version: tuple[int, int, int]) -> EntryFile:
     issuer = at.get("IssuerOfPatientID", "")
     patient = StudyPatient(number, issuer, at["PatientName"], at["PatientBirthDate"])
     date = at["ScheduledProcedureStepSequence"][0]["ScheduledProcedureStepStartDate"]
-    changed_s = datetime.strptime(at[MODIFIED], DT_FORMAT).timestamp()  # noqa: DTZ007
+    if MODIFIED in at:
+        changed_s = datetime.strptime(at[MODIFIED], DT_FORMAT).timestamp()  # noqa: DTZ007
+    else:  # before 0.5.0; not upgraded, since a rewritten file would count as a postponed entry
+        # An entry is hardly changed after its day.
+        changed_s = min(version[1] / 1e9, time.mktime(time.strptime(date, "%Y%m%d")) + 24 * 3600)
     order = at["AccessionNumber"], at["StudyInstanceUID"]
     return EntryFile(Path(path), patient, *order, date, changed_s, at.get("PatientSex", ""))
 

@@ -19,6 +19,7 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.query.order import AGE, AGE_AND_NUMBER, COLUMNS, position_of
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Order, Query
+from meshpacs.upgrades.indexes import complete_index
 from tests.archive.index.test_study_values import STUDY, opened, store, store_as_earlier_release
 from tests.archive.versions.test_split_studies import as_of_earlier_release
 from tests.dataset.small_files import instance, take
@@ -171,9 +172,11 @@ def as_joint_study_of_earlier_release(folder):
     as_of_earlier_release(folder)
     with closing(sqlite3.connect(folder / "index.sqlite")) as con, con:
         con.executescript("DROP TRIGGER joint_added; DROP TABLE joint_studies")
+        con.execute("DELETE FROM facts WHERE name = 'format'")
         con.execute("DROP TABLE IF EXISTS study_values")
         rows = [(STUDY, origin) for origin in (NODE, OTHER_OWNER)]
         con.executemany("INSERT INTO manifests VALUES (?, ?, 1, x'')", rows)
+    complete_index(folder / "index.sqlite")
 
 
 def finish_update(archive):

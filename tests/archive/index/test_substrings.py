@@ -19,7 +19,9 @@ from meshpacs.dataset.attributes import Level, tag_of
 from meshpacs.query.matching import matches
 from meshpacs.query.order import AGE, AGE_AND_NUMBER, COLUMNS, folding_matcher, position_of
 from meshpacs.query.query import Order, Query, Rules
+from meshpacs.upgrades.indexes import complete_index
 from tests.dataset.small_files import instance, take
+from tests.upgrades.old_homes import INDEX_OF_0_2_0
 
 VALUES = {
     "PatientName": (
@@ -203,7 +205,8 @@ def test_an_index_of_an_older_release_answers_before_and_after_it_is_completed(t
     with Archive.open(tmp_path) as archive:
         take(archive, instance("1.1", study="2.1", series="3.1", PatientName="Roe^Jane"))
     with closing(sqlite3.connect(tmp_path / INDEX_FILE)) as con:
-        con.executescript("DROP TRIGGER terms_pending; DROP TABLE study_terms")
+        con.executescript(INDEX_OF_0_2_0)
+    complete_index(tmp_path / INDEX_FILE)
     for pending in (1, 0):
         with Archive.open(tmp_path) as archive:
             assert names(archive, "*jan*") == ["Roe^Jane"]

@@ -140,6 +140,6 @@ async def test_an_updated_holder_takes_the_owners_verdict_from_its_manifest(mesh
 
     await sued.stop()
     with closing(sqlite3.connect(sued.home.archive / "index.sqlite")) as con, con:
-        con.execute("DELETE FROM facts WHERE name = 'marks'")
+        con.execute("DELETE FROM facts WHERE name = 'format'")
     await sued.start()  # its first start after the update
     assert [each.is_program_result for each in await sued.service.reports.stored("1.1")] == [True]

@@ -48,7 +48,7 @@ def test_a_clinic_counts_once_and_by_its_latest_use(members):
     table = demand_at(members)
     for days_ago in (30, 14, 20):
         use(table, EAST, day=TODAY - days_ago)
-    table._con.execute("INSERT INTO retrievals VALUES (?, ?, ?)", (UID, EAST, TODAY - 15))  # 0.2.0
+    table._con.execute("INSERT INTO retrievals VALUES (?, ?, ?)", (UID, EAST, TODAY - 15))
     (found,) = table.most_used(10, TODAY)
     assert (found.demand, found.clinics, found.last_day) == (0.5, 1, TODAY - 14)
 

@@ -171,7 +171,7 @@ def test_a_home_has_a_node_once_mesh_json_exists(home):
         home.require_node()
     home.require_no_node()
     home.write_mesh_file({"mesh": "00", "name": "Nord"})
-    assert home.facts() == {"format": "2", "mesh": "00", "name": "Nord"}
+    assert home.facts() == {"format": "3", "mesh": "00", "name": "Nord"}
     home.require_node()
     with pytest.raises(LocalFault, match="already a node in"):
         home.require_no_node()
@@ -257,8 +257,9 @@ def test_hints_name_the_home_that_was_chosen(tmp_path: Path) -> None:
 def test_an_older_home_gets_the_present_format_and_keeps_its_facts(tmp_path):
     home = Home(tmp_path)
     home.mesh_file.write_text('{"mesh": "ab"}')
-    home.raise_format()
-    assert home.facts() == {"mesh": "ab", "format": "2"}
+    assert home.needs_upgrade
+    home.set_format(is_upgraded=True)
+    assert home.facts() == {"mesh": "ab", "format": "3"}
 
 
 def test_a_home_of_a_newer_version_is_refused_and_not_changed(tmp_path):

@@ -19,6 +19,7 @@ from meshpacs.query.typed_search import read_search
 from tests.dataset import small_files
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study, uids, wait_for_state
+from tests.upgrades.old_homes import INDEX_OF_0_2_0
 from tests.waiting import until
 
 SEARCH = read_search("Anna Muster", (), date(2026, 12, 23))
@@ -123,7 +124,7 @@ async def test_the_list_follows_updates_corrections_restrictions_and_deletions(c
     nord, west = clinics
     await west.stop()
     with closing(sqlite3.connect(west.home.archive / "index.sqlite")) as con:
-        con.execute("DROP TABLE sort_keys")  # as 0.2.0 has left it
+        con.executescript(INDEX_OF_0_2_0)
     await west.start()
     await wait_for_state(nord, "West", PeerState.LINKED)
     new = typed_values("Aal, Otto", None, None, None)

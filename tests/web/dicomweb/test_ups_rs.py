@@ -240,13 +240,3 @@ async def test_only_a_global_subscription_with_lock_hears_of_old_items(ups, lock
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
     assert len(events) == reports
-
-
-async def test_a_too_deep_item_of_an_earlier_release_does_not_break_the_list(ups):
-    deep = {}
-    for _ in range(200):
-        deep = {"00411001": {"vr": "SQ", "Value": [deep]}}
-    await ups.work_items.add("1.2.3", _item() | deep, lambda *_: True)
-    for accept in ("application/dicom+json", "application/dicom+xml"):
-        answer = await ups("GET", "", accept=accept)
-        assert (answer.status, b"Read the CT" in answer.body) == (200, True)

@@ -1,8 +1,6 @@
 """Proposals follow from announcements and studies, and what staff decide about them lasts."""
 
 import shutil
-import sqlite3
-from contextlib import closing
 from datetime import date
 from types import SimpleNamespace
 
@@ -360,18 +358,6 @@ async def test_a_merge_of_0_5_0_changes_no_study_and_its_survivor_can_be_merged(
     await confirm(clinic)
     assert (await patient(clinic), await derived(clinic)) == (old, [])
     assert clinic.node.decisions.known_as(old)[0].number == "10"
-
-
-@pytest.mark.parametrize("event", ["A08", "A40"])
-async def test_a_proposal_of_0_5_0_goes_on_waiting(clinic, event):
-    def drop_announcements():
-        with closing(sqlite3.connect(clinic.local.home.practice)) as con:
-            con.execute("DROP TABLE announcements")
-
-    await clinic.add_study()
-    await clinic.accept(order(), change(event))
-    (stored,) = await derived(clinic)
-    assert await derived(await restarted(clinic, drop_announcements)) == [stored]
 
 
 async def test_merges_rejections_and_dismissals_survive_a_restore(clinic, tmp_path):

@@ -1,8 +1,5 @@
 """No chart keeps another person's result, and only staff send one whose patient is in doubt."""
 
-import json
-import sqlite3
-from contextlib import closing
 from unittest.mock import AsyncMock
 
 import pytest
@@ -14,13 +11,11 @@ from meshpacs.features.practice_software.hl7.mllp import Frame
 from meshpacs.features.practice_software.hl7.receiver import Receiver
 from meshpacs.features.practice_software.hl7.result_messages import _accepts
 from meshpacs.features.practice_software.model import charts
-from meshpacs.features.practice_software.model.results import Channel
 from meshpacs.features.practice_software.patient_changes import (
     PatientChange,
     update_worklist,
 )
 from meshpacs.features.practice_software.proposals import confirm, dismiss, propose
-from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.node.corrections.findings import correction_findings, move_findings
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, plan_findings
@@ -267,15 +262,6 @@ async def test_a_new_study_is_not_sent_under_the_id_of_another_persons_study(
     assert sent(practice, "PID", 3) == ([] if waits else ["5"])
 
 
-async def test_a_result_that_0_4_0_has_queued_needs_no_staff(practice):
-    outbox = practice.results.outbox
-    await send(practice.node, image(ONE, StudyDate="20010203"))
-    signed = await practice.node.service.reports.sign(ONE, "Normal.", signer="Dr. A")
-    await outbox.add(Channel.HL7, ONE, signed.uid, 0)
-    await outbox.execute("PRAGMA user_version = 0")
-    assert (await practice.settle(), sent(practice, "OBR", 25)) == ([], ["F"])
-
-
 async def test_each_order_of_a_study_gets_its_own_result(practice):
     await practice.order(ONE)
     await practice.order(ONE, placer="second")
@@ -283,28 +269,6 @@ async def test_each_order_of_a_study_gets_its_own_result(practice):
     await practice.settle()
     assert sent(practice, "OBR", 2) == [f"P{ONE}", "second"]
     assert len({*sent(practice, "MSH", 10)}) == 2
-
-
-async def test_a_result_that_0_4_0_has_sent_is_withdrawn_from_now_on(practice):
-    await report(practice)
-    outbox = practice.results.outbox
-    await outbox.execute("DELETE FROM filed")
-    await outbox.execute("PRAGMA user_version = 0")
-    await practice.results._filing.adopt_sent()
-    await correct(practice, ONE)
-    await practice.settle()
-    assert charted(practice) == [("7", f"P{ONE}", "W")]
-
-
-async def test_the_order_of_a_result_of_0_4_0_is_kept(tmp_path):
-    order = json.dumps({"numbers": {"placer": "P1", "filler": "", "step": ""}}).encode()
-    with closing(sqlite3.connect(tmp_path / "results.sqlite")) as con, con:
-        con.execute("CREATE TABLE orders (study_uid, channel, name, patient_id, document)")
-        con.execute("INSERT INTO orders VALUES ('1.1', 'HL7', 'n', '7', ?)", (order,))
-    for _ in range(2):
-        outbox = Outbox(tmp_path / "results.sqlite")
-        assert [e.numbers.placer for _, e in await outbox.orders("1.1", Channel.HL7)] == ["P1"]
-        await outbox.close()
 
 
 def test_an_acknowledgement_with_a_wrong_byte_counts():
@@ -371,16 +335,6 @@ async def test_a_report_whose_images_were_all_another_patients_says_so(practice,
     assert (await practice.settle(), sent(practice, "OBX", 11)) == ([], ["W"])
     page = await (await browser(service, tmp_path)).get(f"/images/{ONE}/reports/print")
     assert b"No images of this study" in page.body
-
-
-async def test_an_erasure_from_before_the_update_withdraws_nothing(practice):
-    series, outbox = [(await report(practice)).series_uid], practice.results.outbox
-    await outbox.execute("DELETE FROM filed")
-    await outbox.execute("PRAGMA user_version = 0")
-    await practice.node.service.erasures.erase(ONE, "wrong-patient", series=series, confirmed=True)
-    await practice.results._filing.adopt_sent()
-    await practice.node.service.decisions.reconcile([ONE])
-    assert (await practice.settle(), practice.messages) == ([], [])
 
 
 @pytest.mark.parametrize("way", ["unlink", "undo"])

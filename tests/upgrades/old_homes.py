@@ -1,0 +1,53 @@
+"""Turns the files of a new home into those of earlier releases."""
+
+import json
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+from meshpacs.common.disk import write_secret
+from meshpacs.node.core.home import Home
+
+INDEX_OF_0_2_0 = """
+DELETE FROM facts WHERE name = 'format';
+DROP TRIGGER terms_pending; DROP TRIGGER own_added; DROP TRIGGER joint_added;
+DROP TABLE sort_keys; DROP TABLE study_terms; DROP TABLE received_studies; DROP TABLE joint_studies;
+DROP TABLE added_series; DROP TABLE key_objects; DROP TABLE deletions;
+"""
+
+NOTES_OF_0_3_0 = """
+DROP TABLE IF EXISTS notes;
+CREATE TABLE notes (number INTEGER PRIMARY KEY, digest BLOB NOT NULL UNIQUE, signed BLOB,
+    by_founder INTEGER, learnt_s INTEGER, counted_s INTEGER, over INTEGER);
+"""
+
+
+def run_sql(path: Path, script: str) -> None:
+    with closing(sqlite3.connect(path)) as con:
+        con.executescript(f"PRAGMA synchronous = OFF; {script}")
+
+
+def write_json(path: Path, document: object) -> None:
+    path.parent.mkdir(exist_ok=True)
+    write_secret(path, json.dumps(document).encode())
+
+
+def mark_as_old(home: Home) -> None:
+    home.write_mesh_file(home.facts() | {"format": "2"})
+
+
+def write_former_files(home: Home) -> None:
+    """The decisions of 0.3.0."""
+
+    def entry(number: str) -> dict[str, object]:
+        return {"patient": {"number": number, "issuer": ""}, "by": "eva", "at_us": 5}
+
+    restrictions = {
+        "patients": [entry("1")], "opened": [], "lifted": [entry("4")["patient"]],
+        "borrowed": [{"study_uid": "1.9", "until_s": 2**32}], "searched": ["1"],
+    }  # fmt: skip
+    write_json(home.restrictions_file, restrictions)
+    write_json(home.opt_outs_file, {"patients": [entry("2")]})
+    for name, uid in (("unreleased", "1.3"), ("released", "1.4")):
+        table = f"CREATE TABLE {name} (key INTEGER PRIMARY KEY, study_uid TEXT NOT NULL);"
+        run_sql(home.unreleased, f"{table} INSERT INTO {name} VALUES (1, '{uid}')")
