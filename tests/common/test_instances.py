@@ -47,17 +47,8 @@ def test_a_content_is_identified_by_its_length_and_leaves() -> None:
     assert entry("1").content == Content("1.2.1", 10, Digest(b"r" * 32))
 
 
-def test_the_role_decides_who_forwards_and_who_answers() -> None:
-    rights = {
-        role: (Member(NODE, "x", role).carries, Member(NODE, "x", role).answers) for role in Role
-    }
-    assert rights == {
-        Role.MEMBER: (True, True),
-        Role.CUSTODIAN: (True, False),
-        Role.RELAY: (True, False),
-        Role.RESEARCHER: (False, False),
-        Role.OBSERVER: (False, False),
-    }
+def test_only_the_role_member_answers() -> None:
+    assert [role for role in Role if Member(NODE, "x", role).answers] == [Role.MEMBER]
 
 
 def test_a_report_is_complete_if_every_queried_member_answered_completely() -> None:

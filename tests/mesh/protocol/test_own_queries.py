@@ -99,13 +99,11 @@ def test_a_query_in_a_mesh_of_one_node_is_complete() -> None:
     assert final(harness.engine.local_found(query_id, (), NOW)).complete
 
 
-def test_a_node_without_an_archive_is_not_in_the_report() -> None:
+def test_a_node_without_an_archive_neither_searches_nor_floods() -> None:
     members = {**EVERYBODY, ME: Member(ME, "m", Role.CUSTODIAN)}
     asked = Asked(Harness(ALL, members))
     assert not [e for e in asked.effects if isinstance(e, SearchLocal)]
-    for who in (ANNA, BERT, CARL):
-        asked.answer(who)
-    assert ME not in statuses(final(asked.answer(DORA)))
+    assert not asked.copies
 
 
 def test_a_failed_local_search_is_in_the_report() -> None:

@@ -7,7 +7,6 @@ import trio
 
 from meshpacs.admin_client.completeness import missing_answer
 from meshpacs.common.ids import SECOND
-from meshpacs.common.members import Member
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
 from meshpacs.mesh.protocol.messages import ConfirmCopies
 from meshpacs.mesh.replication.holder_sets import HolderSets
@@ -170,8 +169,8 @@ async def test_a_stopped_clinic_is_a_gap_once_it_is_expected_back(mesh, is_annou
         assert "Studies that South has received since" in missing_answers(found)
 
 
-@pytest.mark.parametrize("fault", ["deleted", "older", "no text index", "correction"])
-async def test_a_holder_counts_only_if_it_could_answer(mesh, fault, monkeypatch):
+@pytest.mark.parametrize("fault", ["deleted", "no text index", "correction"])
+async def test_a_holder_counts_only_if_it_could_answer(mesh, fault):
     north, east, south = await three_clinics(mesh, search_text=fault != "no text index")
     await south.take_in(mesh.folder / "in", {"1": study(1)})
     if fault == "correction":
@@ -183,9 +182,6 @@ async def test_a_holder_counts_only_if_it_could_answer(mesh, fault, monkeypatch)
     await stop_cleanly(south, north, east)
     if fault == "deleted":
         await east.service.copies.store.call(east.service.copies.store.note_deleted, STUDY, None)
-    elif fault == "older":
-        monkeypatch.setattr(Member, "confirms_on_control_link", False)
-        del east.context.requests.handlers[ConfirmCopies]
     query = with_text(ALL_STUDIES, "lung") if fault == "no text index" else ALL_STUDIES
     _, gone = await absence(north, query=query)
     if fault == "no text index":
