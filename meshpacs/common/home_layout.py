@@ -125,7 +125,10 @@ class HomeLayout:
     mesh_secret = HomeFile(
         "mesh.secret", "the members' shared secret", KEPT, STOPS, NONE, required=True
     )
-    mesh_file = HomeFile("mesh.json", "the mesh's id and name", KEPT, STOPS, NONE, required=True)
+    mesh_file = HomeFile(
+        "mesh.json", "the mesh's id and name, and the home's format", KEPT, STOPS, NONE,
+        required=True,
+    )  # fmt: skip
     roster_log = HomeFile("roster.log", "the signed roster", YES, STOPS, NONE, required=True)
     torn_roster = HomeFile(
         "roster.log.torn", "the roster's torn end, after a crash", YES, UNREAD, NONE

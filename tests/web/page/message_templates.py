@@ -24,7 +24,7 @@ NOT_ON_THE_PAGE = (
     "*/export/archive_*", "node/replication/disk*", "node/s3/setup.py", "*/datasets/folder.py",
     "*/datasets/lists.py", "deidentification/folders.py",
     "node/membership/founders.py", "dicom/scu/storage_commitment.py", "*/key_file.py",
-    "common/decision_rows.py", "features/export/decisions.py",
+    "common/decision_rows.py", "features/export/decisions.py", "upgrades/steps.py",
     # Answers to other programs: DICOM, DICOMweb, a visitor's browser, a router.
     "dicom/protocol/*", "dicom/scp/c_*", "dicom/scp/study_sender.py", "dicom/scp/worklist_files.py",
     "dicom/scp/accepted_association.py", "dicom/scp/storage_commitment.py", "json_xml/*",
