@@ -218,6 +218,18 @@ def test_missing_and_damaged_stores_are_left_to_the_node(old):
     assert (old.needs_upgrade, old.grants.exists()) == (False, False)
 
 
+def test_an_index_in_which_the_upgrade_finds_damage_is_rebuilt(old):
+    (page,) = select(old.index, "SELECT rootpage FROM sqlite_schema WHERE name = 'studies'")
+    (size,) = select(old.index, "PRAGMA page_size")
+    with old.index.open("r+b") as file:
+        file.seek((page - 1) * size)
+        file.write(b"\xff" * size)
+    upgrade(old)
+    with Archive.open(old.archive) as archive:
+        assert archive.repaired.index_rebuilt
+        assert len(archive.study_entries("1.2.3.1")) == 2
+
+
 def test_an_old_file_that_comes_back_into_a_current_home_is_upgraded(sample, old):
     upgrade(old)
     expected = contents(old)

@@ -28,6 +28,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
     Act,
     ErasureState,
 )
+from meshpacs.node.backup.catalog import add_note_columns
 from tests.mesh.signed_notes.test_study_notes import (
     ERASE,
     KEY,
@@ -39,6 +40,7 @@ from tests.mesh.signed_notes.test_study_notes import (
     read,
     study_digest,
 )
+from tests.upgrades.old_homes import NOTES_OF_0_3_0
 
 
 def new_book() -> NoteTable:
@@ -161,10 +163,11 @@ def test_only_founders_approve_a_batch_and_only_its_origin_signs_one():
 
 def test_a_batch_that_an_older_release_has_stored_applies_after_the_update():
     con, batch = sqlite3.connect(":memory:"), batch_of(range(3))
-    con.executescript(note_table.SCHEMA)
+    con.executescript(NOTES_OF_0_3_0)
     for each in (batch, batch_of(range(100, 130))):
         row = each.digest, each.packed, NOW
         con.execute("INSERT INTO notes VALUES (NULL, ?1, ?2, 0, ?3, ?3, 0)", row)
+    add_note_columns(con)
     for table in (NoteTable(con), NoteTable(con)):
         assert [state_in(table, 2), state_in(table, 100)] == ["applies", "waiting"]
         assert (len(table.notes), table.notes.get(batch.digest)) == (2, None)
