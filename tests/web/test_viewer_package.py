@@ -12,7 +12,9 @@ import pytest
 import bundle_viewer
 from meshpacs.common import limits
 from meshpacs.common.errors import LocalFault
+from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import pending_changes
+from meshpacs.upgrades.json_files import add_viewer_digest
 from meshpacs.web import viewer_package
 from meshpacs.web.viewer_package import ViewerFiles, add_viewer, remove_viewer
 from tests.web.viewer_packages import FILES, npm_package, release_with, version_of
@@ -120,6 +122,7 @@ def test_a_viewer_that_an_old_release_has_added_is_judged_by_its_version(
     home = tmp_path / "viewer"
     add_viewer(home, version_of(tmp_path, version), untried=True)
     (home / "viewer.json").write_text(json.dumps({"version": version, "files": ["app.js"]}))
+    add_viewer_digest(Home(tmp_path))
     assert served(home) == version
     release_with(monkeypatch, tmp_path, "4.0", bundled=True)
     assert served(home) == in_use
