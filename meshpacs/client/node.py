@@ -110,7 +110,7 @@ class Node:
 
     def _search(self, body: Json, limit: int | None) -> Json:
         search = all_matches if limit is None else partial(first_matches, limit=int(limit))
-        return search(self._client, body | {"without_strangers": True})
+        return search(self._client, body)
 
     def fetch(
         self, study: str | Dataset, *, progress: Progress | None = None

@@ -102,6 +102,12 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
         return addresses.write_address(self.host, self.port) if self.port else self.host
 
     @property
+    def is_workstation(self) -> bool:
+        """Whether the AE may find and retrieve, and serves this clinic alone."""
+        retrieves = not {"get", "move"}.isdisjoint(self.services)
+        return "find" in self.services and retrieves and not self.shared
+
+    @property
     def credential(self) -> str:
         """Identifies the entry in the signed note about its removal."""
         return f"AE {self.title} at {self.host}"
@@ -192,12 +198,15 @@ def add_ae(
     online: bool = False,
     incomplete_fails: bool = False,
     may_reject: bool = False,
-    local_ids: bool = False,
+    local_ids: bool | None = None,
 ) -> RemoteAe:
     """List an AE at `HOST` or `HOST:PORT`, and return its entry.
 
     An AE that is listed already keeps its services, its port and its options, and gets the new ones
     in addition. A new AE may use all services if none is given.
+
+    With `local_ids` None, a new AE gets them if it may find and retrieve, and is not shared. A
+    listed one keeps its choice, because a workstation has cached priors under the IDs that it got.
 
     Raises:
         LocalFault: a value is wrong, or the file cannot be read.
@@ -222,8 +231,10 @@ def add_ae(
             online=online or before.online,
             incomplete_fails=incomplete_fails or before.incomplete_fails,
             may_reject=may_reject or before.may_reject,
-            local_ids=local_ids or before.local_ids,
+            local_ids=before.local_ids if local_ids is None else local_ids,
         )
+        if local_ids is None and not same:
+            entry = replace(entry, local_ids=entry.is_workstation)
         check_entry(entry, phrase("The new AE"))
         write_ae_registry(file, [*others, entry])
     rights = " ".join(entry.services) + (", may reject" if entry.may_reject else "")

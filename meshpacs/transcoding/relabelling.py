@@ -11,7 +11,7 @@ ID, and one of the instance, which say what the item still applies to.
 from enum import Enum, auto
 from hashlib import sha256
 
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,
@@ -62,6 +62,8 @@ class Label(Frozen, kw_only=True):
     """When staff have confirmed the match, in Unix time. So each retrieval sends the same bytes."""
     is_matching: bool = False
     """Whether nobody has confirmed the match. `at_s` is then the day's start."""
+    adds_issuer: bool = False
+    """Whether instances keep their values, and only get the issuer if they lack one."""
 
 
 class Kinship(Enum):
@@ -74,13 +76,17 @@ class Kinship(Enum):
 
 
 def relabelled(data: bytes, syntax: str, header: Record, label: Label, codec: str) -> bytes:
-    """A data set with the local values of its patient. `header` has its UIDs.
+    """A data set with the local values of its patient. `header` has its UIDs and patient.
 
     Raises:
         Refused: the data set is malformed.
     """
-    old = corrections.elements_in_utf_8(data, syntax, CHANGED_TAGS, codec)
     issuer = stripped_text(label.stored, ISSUER_OF_PATIENT_ID)
+    if label.adds_issuer:
+        if stripped_text(header, ISSUER_OF_PATIENT_ID) or not stripped_text(header, PATIENT_ID):
+            return data
+        label = replace(label, local=header | {ISSUER_OF_PATIENT_ID: (issuer,)})
+    old = corrections.elements_in_utf_8(data, syntax, CHANGED_TAGS, codec)
     stored_id = {
         PATIENT_ID: (b"LO", stripped_text(label.stored, PATIENT_ID).encode()),
         ISSUER_OF_PATIENT_ID: (b"LO", issuer.encode()),

@@ -30,8 +30,8 @@ ROUTES = Routes()
 async def _import(
     node: WholeNode, send: SendEvents, *, paths: tuple[str, ...], issuer: str = ""
 ) -> object:
-    """`issuer` is the clinic that issued Patient IDs which lack an issuer. Without it, one
-    patient's files are refused if a study is `foreign`; a larger import lists `foreign_studies`.
+    """`issuer` is the clinic that issued Patient IDs which lack an issuer. Without it, the
+    result lists the `foreign_studies`.
     """
     return await _import_paths(node, send, [absolute_path(path) for path in paths], issuer)
 
@@ -51,13 +51,10 @@ async def _import_paths(
     issuer: str,
     *,
     prefix: str = "",
-    is_batch: bool = False,
     reported: Collection[str] = (),
 ) -> object:
     """Import files, and send an event for each. `prefix` is removed from the names in events."""
-    async with node.import_paths(
-        paths, issuer=issuer, is_batch=is_batch, reported=reported
-    ) as importing:
+    async with node.import_paths(paths, issuer=issuer, reported=reported) as importing:
         async for outcomes in importing:
             events = (
                 {"event": "file", **to_json(outcome), "name": outcome.name.removeprefix(prefix)}
@@ -78,14 +75,12 @@ async def _import_files(
 ) -> object:
     """The body is a zip of files that the node cannot open itself. Events use the zip's names.
 
-    It may be one batch of an import, so `foreign_studies` are listed, and not refused. `reported`
-    has the UIDs of those in earlier batches, separated by commas.
+    It may be one batch of an import. `reported` has the UIDs of the `foreign_studies` of earlier
+    batches, separated by commas.
     """
     prefix = f"{upload.path}!"
     uids = reported.split(",")
-    return await _import_paths(
-        node, send, [upload.path], issuer, prefix=prefix, is_batch=True, reported=uids
-    )
+    return await _import_paths(node, send, [upload.path], issuer, prefix=prefix, reported=uids)
 
 
 @ROUTES.add("POST /v1/store", last_event="stored", upload=uploaded_file)

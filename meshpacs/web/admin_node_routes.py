@@ -16,7 +16,7 @@ from meshpacs.common.limits import (
     MAX_TTL,
 )
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, Level
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.study_sender import send_studies
 from meshpacs.dicom.scu.requestor import AeEndpoint
@@ -28,7 +28,7 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.delivery import DeliveryService
-from meshpacs.node.local_ids.local_patients import with_stranger_filter
+from meshpacs.node.local_ids.id_search import IdSearch, Listed
 from meshpacs.node.patients.shared_ids import SharedIds
 from meshpacs.node.search.study_search import find_text
 from meshpacs.query.delivery import SubOperationCounts, is_uid
@@ -76,8 +76,8 @@ class FindBody(Body):
 
     `limit` then has no effect.
     """
-    without_strangers: bool = False
-    """Whether each Patient ID in `keys` means this clinic's patient, as one does for C-FIND."""
+    without_strangers: bool = True
+    """Whether to leave out other people who have the Patient ID of this clinic's patient."""
     dicom_json: bool = False
     budget_s: float | None = None
     emergency: str | None = None
@@ -89,8 +89,9 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     """`keys` are `KEY=VALUE`, `text` is as in the page's search field, and `all_text` is a
     [text query](text-search.md). `ball` is the TTL, `limit` the rows of each clinic, `emergency` a
     reason. With `whole` and without `text`, all matches come in `matches` events. With
-    `dicom_json`, each match has that key, with its attributes in the DICOM JSON model. With
-    `without_strangers` and without `text`, each Patient ID means this clinic's patient, if any.
+    `dicom_json`, each match has that key, with its attributes in the DICOM JSON model.
+    A Patient ID means this clinic's patient, if any. `strangers`, if present, counts the other
+    people with that ID, who are listed only if `without_strangers` is false.
     `shared_ids`, if present, lists the search's Patient IDs that different people still have.
     `clinic_issuer`, if present, is the issuer of the clinic whose name was given as an issuer.
     """
@@ -102,25 +103,25 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     local = body.scope == "local"
     about = {"level": body.level} | _clinic_issuer_json(node, query)
     budget_us = None if body.budget_s is None else int(body.budget_s * SECOND)
+    listed = Listed.PATIENT if body.without_strangers else Listed.EVERYBODY
     if body.text:
         typed = read_search(body.text, query.keys, datetime.now(UTC).astimezone().date())
         await _open_restricted(node, typed.queries, body.emergency, send)
+        search = await node.id_searches.by_text(typed, listed)
         result = await find_text(
-            node.finder, typed, query, scope, local_only=local, budget_us=budget_us
+            node.finder, search, query, scope, local_only=local, budget_us=budget_us
         )
         shared = SharedIds(typed.queries, node.patients.person)
         shared.add(result.matches)
-        return about | query_json(result, with_dicom_json=body.dicom_json) | _shared_json(shared)
+        found = query_json(result, with_dicom_json=body.dicom_json)
+        return about | found | _ids_json(search, shared)
     await _open_restricted(node, [query], body.emergency, send)
-    meant = await node.local_patients.meant_by(query) if body.without_strangers else {}
-    query, selects = with_stranger_filter(query, None, meant)
-    # An ID that means one of this clinic's patients must not also find the one who had it before.
-    other_ids = set(exact_values(query, PATIENT_ID)) - meant.keys()
-    query, selects = node.finder.former_ids.in_query(query, selects, typed=other_ids)
+    search = await node.id_searches.by_keys(query, is_typed=True, listed=listed)
+    query = search.query
     shared = SharedIds([query], node.patients.person)
 
-    def selected(found: QueryResult) -> Json:
-        matches = tuple(match for match in found.matches if not selects or selects(match.record))
+    async def selected(found: QueryResult) -> Json:
+        matches = await search.listed(found.matches)
         shared.add(matches)
         return query_json(replace(found, matches=matches), with_dicom_json=body.dicom_json)
 
@@ -130,15 +131,15 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
             query, scope, local_only=local, budget_us=budget_us, names_patient=True
         ) as pages:
             while (page := await pages.next()) is not None:
-                last = selected(page)
+                last = await selected(page)
                 await send({"event": "matches", "matches": last["matches"]})
-        return about | last | {"matches": []} | _shared_json(shared)
+        return about | last | {"matches": []} | _ids_json(search, shared)
     async with node.finder.find(
         query, scope, local_only=local, budget_us=budget_us, names_patient=True
     ) as finding:
         async for progress in finding:
             await send({"event": "progress", **to_json(progress)})
-        return about | selected(await finding.result()) | _shared_json(shared)
+        return about | await selected(await finding.result()) | _ids_json(search, shared)
 
 
 def _clinic_issuer_json(node: WholeNode, query: Query) -> Json:
@@ -153,9 +154,9 @@ def _clinic_issuer_json(node: WholeNode, query: Query) -> Json:
     return {}
 
 
-def _shared_json(shared: SharedIds) -> Json:
-    numbers = shared.numbers()
-    return {"shared_ids": numbers} if numbers else {}
+def _ids_json(search: IdSearch, shared: SharedIds) -> Json:
+    found = {"strangers": len(search.strangers), "shared_ids": shared.numbers()}
+    return {key: value for key, value in found.items() if value}
 
 
 def _check_limits(body: FindBody) -> None:

@@ -23,7 +23,6 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
 from meshpacs.errors import IncompleteWarning, LocalFault, SharedIdWarning, Unavailable
 from meshpacs.node.health.views import PeerState
-from meshpacs.node.search.former_ids import FormerIds
 from tests.admin_client.test_run_as_service import serve_commands, unix_only
 from tests.cli.served_node import create_home, run
 from tests.mesh.fetching.fetch_nodes import instance
@@ -227,7 +226,7 @@ async def test_a_former_id_finds_its_patient_only_until_another_one_has_it(mesh)
     node = await client_of(north)
     await call(node.store, dataset(1, **KARL, PatientID="8"))
     changed = {"7": [PatientId("8", "N")]}
-    north.service.finder.former_ids = FormerIds(lambda _: (), lambda old: changed.get(old, ()))
+    north.service.id_searches._changed_to = lambda old: changed.get(old, ())
     assert names(await call(node.find, PatientID="7")) == ["Beispiel^Karl"]
     await call(node.store, dataset(3, PatientName="Zeh^Uta", PatientID="9"))
     assert names(await call(node.find, PatientID=["7", "9"])) == ["Beispiel^Karl", "Zeh^Uta"]

@@ -40,6 +40,7 @@ from meshpacs.node.health.health_reporter import HealthReporter
 from meshpacs.node.health.overlay import overlay_of
 from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored
+from meshpacs.node.local_ids.id_search import IdSearches
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.retirement import Retirement
 from meshpacs.node.membership.views import AwayView, DepartureView, MemberView
@@ -51,7 +52,6 @@ from meshpacs.node.replication.clean_stop import CleanStop
 from meshpacs.node.replication.popular_studies import PopularStudies
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import DiskProgress
-from meshpacs.node.search.former_ids import FormerIds
 from meshpacs.node.storage_commitment import SCHEMA, CommitmentResult, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
 from meshpacs.node.worklist.performed_steps import PerformedSteps
@@ -476,11 +476,11 @@ class FakeNodeService:
 
     @cached_property
     def local_patients(self):
-        return SimpleNamespace(without_strangers=AsyncMock(side_effect=lambda *asked: asked))
+        return SimpleNamespace(strangers_among=AsyncMock(return_value={}))
 
     @cached_property
-    def former_ids(self) -> FormerIds:
-        return FormerIds(self.patients.links.survivors, lambda _: ())
+    def id_searches(self) -> IdSearches:
+        return IdSearches(self.patients, self.local_patients, None, lambda _: ())
 
     async def find_quickly(
         self, query: Query, *, local_only: bool = False, names_patient: bool = False
@@ -531,11 +531,12 @@ class FakeNodeService:
         async with self.find(query, scope, local_only=local_only, budget_us=budget_us) as pending:
             yield FakeMatchPages(pending, self.pages)
 
-    async def find_sorted(self, query, order, has, *, local_only, budget_us):
+    async def find_sorted(self, query, order, selector, *, local_only, budget_us):
         async with self.find(query, None, local_only=local_only, budget_us=budget_us) as pending:
             found = await pending.result()
         matches = sorted(found.matches, key=lambda match: position_of(match.record, order))
-        return replace(found, matches=tuple(m for m in matches if has(m.record))), None
+        await selector.learn(match.record for match in matches)
+        return replace(found, matches=tuple(m for m in matches if selector.has(m.record))), None
 
     @asynccontextmanager
     async def fetch(

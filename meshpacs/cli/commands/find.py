@@ -22,6 +22,7 @@ from meshpacs.admin_client.transport import FIND_S, Client
 from meshpacs.admin_client.wording import (
     count_studies,
     iso_day,
+    plural,
     safe,
 )
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
@@ -112,6 +113,11 @@ NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "i
     metavar="SECONDS",
     help="Show the answer after this time, even if clinics are missing; at most 30.",
 )
+@click.option(
+    "--with-strangers",
+    is_flag=True,
+    help="Also list other people who have the Patient ID of this clinic's patient.",
+)
 @emergency_option
 @keep_option
 def find(
@@ -123,6 +129,7 @@ def find(
     home: Home,
     *,
     keep: bool,
+    with_strangers: bool,
     **limits: float | None,
 ) -> Output:
     """Search the archives of all clinics.
@@ -157,6 +164,7 @@ def find(
     elif words:
         body["text"] = words
     body |= {key: value for key, value in limits.items() if value is not None}
+    body["without_strangers"] = not with_strangers
     client = Client(home)
     first = body if emergency is None else body | {"emergency": emergency}
     found = client.follow("/v1/find", first, show_emergency, answer_s=FIND_S)
@@ -169,6 +177,11 @@ def find(
         )
     yield Answer(found, incomplete=is_lost or not found["complete"])
     yield from _found_lines(found)
+    if (strangers := found.get("strangers")) and not with_strangers:
+        yield (
+            f"Left out: {plural(strangers, 'other person', 'other people')} with the Patient ID of "
+            "this clinic's patient. --with-strangers lists them."
+        )
     if keep:
         yield (KEPT if "kept" in found else "No clinic's answer is missing, so nothing is kept.")
     if advice := empty_result_hint(found, keys, _shell_key):

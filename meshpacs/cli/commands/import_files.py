@@ -217,8 +217,6 @@ def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, N
     from meshpacs.node.incoming.tar_import import FilePacker, Package
 
     client = Client(home)
-    if not issuer:
-        _refuse_foreign_cd(client, paths, home)
     counts = dict.fromkeys(COUNTS, 0)
     foreign: list[Json] = []
     with FilePacker(paths, home.folder) as packer:
@@ -245,29 +243,8 @@ def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, N
 
 
 def _batch_route(issuer: str, foreign: list[Json]) -> str:
-    query = {"issuer": issuer}
-    if foreign:  # a node before 0.9.0 reports none, and would refuse the parameter
-        query["reported"] = ",".join(study["study_uid"] for study in foreign[-RECALLED_STUDIES:])
-    return f"/v1/import/files?{urlencode(query)}"
-
-
-def _refuse_foreign_cd(client: Client, paths: list[Path], home: Home) -> None:
-    """Check the whole import here, as the node sees only one batch at a time."""
-    from meshpacs.node.core.view_json import to_json
-    from meshpacs.node.incoming.file_patients import FileStudy, studies_in
-    from meshpacs.node.incoming.foreign_ids import IdUse, may_be_cd, refuse_foreign_cd
-
-    answer: Json = {}
-
-    def use_of(study: FileStudy) -> IdUse:
-        try:
-            answer.update(client.post("/v1/import/check", {"study": to_json(study)}))
-        except LocalFault:  # a node before 0.9.0 lacks the route; the import reports other faults
-            return IdUse.HARMLESS
-        return IdUse(answer["use"])
-
-    if may_be_cd(paths, home.folder):
-        refuse_foreign_cd(studies_in(paths), use_of, lambda: answer["own_issuer"])
+    reported = ",".join(study["study_uid"] for study in foreign[-RECALLED_STUDIES:])
+    return f"/v1/import/files?{urlencode({'issuer': issuer, 'reported': reported})}"
 
 
 def _offline_events(importing: "OfflineImport", home: Home) -> Iterator[Json]:

@@ -58,10 +58,8 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
         selects = None
         if context.abstract_syntax in association.connection.agreement.fuzzy:
             query, selects = fuzzy_query(query)
-        query, selects = await association.node_service.local_patients.without_strangers(
-            query, selects
-        )
-        query, selects = association.node_service.finder.former_ids.in_query(query, selects)
+        id_search = await association.node_service.id_searches.by_keys(query, selects)
+        query = id_search.query
         labelled = None
         if association.has_local_ids:
             node = association.node_service
@@ -74,8 +72,7 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
                 page = replace(
                     page, matches=tuple(await labelled.relabelled(page.matches, query.level))
                 )
-            if selects is not None:
-                page = replace(page, matches=tuple(m for m in page.matches if selects(m.record)))
+            page = replace(page, matches=await id_search.listed(page.matches))
             unsent = await _send_matches(received, asked, page, final, unsent)
             status, comment = _final_status(association, page)
 

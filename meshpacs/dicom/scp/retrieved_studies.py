@@ -173,6 +173,9 @@ async def _studies_of_patient(
     answer = await _find_patient(association, PatientId(patient_id, issuer))
     found = [match for match in answer.matches if issuer in ("", _issuer(match.record))]
     outside = [] if asked_issuer else await _of_outside_issuers(association, patient_id)
+    if issuer == association.issuer:
+        found = await _without_strangers(association, found)
+        outside = await _without_strangers(association, outside)
     found = found or outside
     for survivor in _survivors(association, patient_id, asked_issuer)[-1:] if not found else ():
         answer = await _find_patient(association, survivor)
@@ -194,6 +197,12 @@ async def _studies_of_patient(
     if answer.doubt and answer.doubt.comment == MAY_BE_LOST:
         doubt = "LOST STUDIES MAY MATCH"
     return FoundStudies(tuple(patients), patients, doubt, _incomplete(association, answer, found))
+
+
+async def _without_strangers(association: AcceptedAssociation, found: list[Match]) -> list[Match]:
+    patients = {patient_in(match.record) for match in found}
+    strangers = await association.node_service.local_patients.strangers_among(patients)
+    return [match for match in found if patient_in(match.record) not in strangers]
 
 
 async def _relabelled_priors(
@@ -332,9 +341,8 @@ async def limit_to_patient(
 ) -> tuple[DeliveryOrder, str]:
     """Check the series of an order to another member, and add their patient to it.
 
-    That member lacks this clinic's decisions about patients.
-    While members are missing, only the series that were seen are ordered, and the second value is
-    the Error Comment that says so.
+    That member lacks this clinic's decisions about patients. While members are missing, only the
+    series that were seen are ordered, and the second value is the Error Comment that says so.
 
     Raises:
         RetrievalFailed: a series may be somebody else's, or a study could not be checked.

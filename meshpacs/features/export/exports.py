@@ -183,6 +183,7 @@ class Exports(Component):
         self, to: Recipient, study_uid: str, series: Collection[str], missing: int = 0
     ) -> SelectedStudy:
         study = await self._gate.open(to, study_uid, Event.EXPORTED, or_part=True)
+        study.find_issuers = self._retrievals.find_issuers
         await study.leave_out_originals()
         entries = await self._context.executor.read(study.entries)
         entries = tuple(entry for entry in entries if not series or entry.series_uid in series)

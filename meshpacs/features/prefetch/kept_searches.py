@@ -24,6 +24,7 @@ from meshpacs.features.prefetch.appointments import Plan
 from meshpacs.features.prefetch.views import KeptSearchView, KeptState
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.resolver import Resolver, Subject
+from meshpacs.node.local_ids.id_search import IdSearches
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.search.finder import Finder
@@ -106,6 +107,7 @@ def can_be_kept(text: str) -> bool:
 class KeptSearches(Component):
     _context: NodeContext
     _finder: Finder
+    _id_searches: IdSearches
     _secret_patients: Callable[[Collection[PatientId]], Awaitable[set[PatientId]]]
     _is_restricted: Callable[[str], bool]
 
@@ -264,10 +266,10 @@ class KeptSearches(Component):
         )
 
     async def _find(self, search: KeptSearch, *, local_only: bool) -> QueryResult:
+        typed = await self._id_searches.by_text(search.read())
         return await find_text(
-            self._finder, search.read(), Query(Level.STUDY), None, local_only=local_only,
-            budget_us=None,
-        )  # fmt: skip
+            self._finder, typed, Query(Level.STUDY), None, local_only=local_only, budget_us=None
+        )
 
     async def keep_up(self, given_up: Collection[str]) -> None:
         """End the searches whose studies are here or `given_up`, and remove the expired ones."""

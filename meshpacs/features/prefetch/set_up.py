@@ -21,7 +21,9 @@ def set_up(node: NodeService, migration: Migration) -> Prefetcher:
             study.study_uid == uid for study in node.restrictions.borrowed()
         )
 
-    kept = KeptSearches(node.context, node.finder, node.recipients.secret_patients, is_closed)
+    kept = KeptSearches(
+        node.context, node.finder, node.id_searches, node.recipients.secret_patients, is_closed
+    )
     prefetcher = Prefetcher(
         node.context, node.patients, node.recipients, is_restricted, node.fetcher,
         node.prefetch_links, node.audit,

@@ -1,6 +1,6 @@
 """Inspects files before they are imported: their patients, and the entries of a DICOMDIR."""
 
-from collections.abc import Generator, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,14 +15,7 @@ from meshpacs.dataset.header_scanner import ScannerUpToPixels
 from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.transcoding.patient_issuer import BIRTH_DATE, INSTITUTION
 
-WANTED = {
-    INSTITUTION: "LO",
-    attributes.PATIENT_NAME: "PN",
-    attributes.PATIENT_ID: "LO",
-    attributes.ISSUER_OF_PATIENT_ID: "LO",
-    BIRTH_DATE: "DA",
-    attributes.STUDY_INSTANCE_UID: "UI",
-}
+_WANTED = {attributes.PATIENT_ID: "LO"}
 
 
 class FileStudy(Frozen):
@@ -55,21 +48,16 @@ def listed_files(directory: Path) -> list[str]:
 
 def patient_ids_in(paths: Iterable[Path]) -> set[str]:
     """The Patient IDs in files, folders and zip files. The import reports the unreadable ones."""
-    return {study.number for study in studies_in(paths)}
-
-
-def studies_in(
-    paths: Iterable[Path], codec: str = "latin_1", avoid: Path | None = None
-) -> Generator[FileStudy]:
-    """The study of each readable file. `codec` is for undeclared text; `avoid` is as in `Media`."""
-    with Media(avoid) as media:
+    numbers = set[str]()
+    with Media(None) as media:
         for file in media.find(paths):
             if isinstance(file, MediaFile):
                 with suppress(Refused):
-                    yield _study(file, codec)
+                    numbers.add(_patient_id(file))
+    return numbers
 
 
-def _study(file: MediaFile, codec: str) -> FileStudy:
+def _patient_id(file: MediaFile) -> str:
     chunks = file.chunks()
     head = bytearray()
 
@@ -86,4 +74,5 @@ def _study(file: MediaFile, codec: str) -> FileStudy:
         lambda offset, count: read(meta.offset + offset, count),
         file.size_bytes - meta.offset,
     )
-    return study_in(ScannerUpToPixels(window, codec).run(WANTED, meta.transfer_syntax))
+    record = ScannerUpToPixels(window, "latin_1").run(_WANTED, meta.transfer_syntax)
+    return stripped_text(record, attributes.PATIENT_ID)

@@ -295,9 +295,7 @@ class OfflineImport:
             screen=self._screen,
             intercept=self._intercept if issuer else self._foreign_ids.watching(self._intercept),
         )
-        self._paths = paths
         self._home = home
-        self._has_issuer = bool(issuer)
         self._archive = archive
         self._node = cache(lambda: read_identity(home).node)
         self._priors = cache(lambda: OfflinePriors(archive, home))
@@ -337,13 +335,7 @@ class OfflineImport:
         return replace(summary, foreign_studies=self._foreign_ids.found)
 
     def __iter__(self) -> Iterator[ImportOutcome]:
-        """One outcome for each file, in the order in which they are finished.
-
-        Raises:
-            LocalFault: no issuer is given for a foreign CD; see `foreign_ids.py`.
-        """
-        if not self._has_issuer:
-            self._foreign_ids.check(self._paths, self._home.folder)
+        """One outcome for each file, in the order in which they are finished."""
         with closing(self._import.groups()) as groups:
             for group in groups:
                 yield from map(outcome_of, group)

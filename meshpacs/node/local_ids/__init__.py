@@ -1,1 +1,1 @@
-"""What this clinic's Patient IDs mean to its workstations."""
+"""What this clinic's Patient IDs mean, in searches and retrievals."""

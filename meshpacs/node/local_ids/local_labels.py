@@ -51,6 +51,11 @@ class _LastUse(NamedTuple):
     """The date and time of the newest study."""
 
 
+def start_of_today_s() -> int:
+    """The time of a label that nobody has decided on. It keeps the bytes equal for a day."""
+    return wall_us() // DAY_US * DAY_US // SECOND
+
+
 def _is_somebody_else(patient: StudyPatient, person: Person) -> bool:
     """Whether a patient with a person's local ID is another person. A placeholder is nobody."""
     patient = replace(patient, issuer=person.patient.issuer)
@@ -74,7 +79,9 @@ class LocalLabels(Component):
         As for the timeline, other clinics are not asked about a patient who is restricted, or
         lacks a required consent.
         """
-        people = [person for person in await self._local_patients.with_id(number) if person.linked]
+        has_links = self._patients.links.has_links(number)
+        with_id = await self._local_patients.with_id(number) if has_links else []
+        people = [person for person in with_id if person.linked]
         matches = {
             prior.patient_id: person
             for (prior, _), person in matched.items()
@@ -114,9 +121,11 @@ class LocalLabels(Component):
         local = await self._local_patient(person)
         if local is None or await self._last_use(local.number, person) is None:
             return None
-        today_s = wall_us() // DAY_US * DAY_US // SECOND
         return Label(
-            stored=record_of(prior), local=record_of(local), at_s=today_s, is_matching=True
+            stored=record_of(prior),
+            local=record_of(local),
+            at_s=start_of_today_s(),
+            is_matching=True,
         )
 
     async def of_study(self, study_uid: str, *, local_only: bool = False) -> list[Label]:

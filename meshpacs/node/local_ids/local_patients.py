@@ -1,22 +1,25 @@
-"""`LocalPatients`: takes a Patient ID in a workstation's query for this clinic's patient.
+"""`LocalPatients`: the one rule for whom a Patient ID means at this clinic.
 
 Workstations ask for priors by the Patient ID alone, and hang whatever they get. Another clinic may
-have given the same number to a stranger.
+have given the same ID to somebody else, and that person's CD may even be in this archive.
+
+An ID means the patient of its orders and worklist entries. Without any, it means the patients of
+its studies here, except those whose studies all name another institution or issuer. Today's
+examination is not preferred to earlier ones, because its ID may be the mistyped one. Whoever has
+the ID, and is clearly none of these people, is a *stranger*. An ID that means nobody has none.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from itertools import combinations
 
 from meshpacs.archive.index.patient_studies import FirstImage
 from meshpacs.common.errors import MeshError
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import (
-    ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
-    PATIENT_NAME,
-    UNIQUE_KEYS,
     Level,
-    Record,
+    stripped_text,
     tag_of,
 )
 from meshpacs.node.core.context import NodeContext
@@ -24,27 +27,21 @@ from meshpacs.node.core.init_join import is_default_issuer
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import (
-    BIRTH_DATE,
     PERSON_TAGS,
     SEX,
     Person,
+    is_unidentified,
     patient_in,
     record_of,
     study_uid_of,
 )
 from meshpacs.node.patients.timeline import has_only_attachments
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.ordered_studies import OrderedStudies, OrderedStudy
-from meshpacs.query.matching import Predicate, matches
 from meshpacs.query.merge import Match
-from meshpacs.query.naming import exact_values
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME, moment_of
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare
-
-_NAMING_A_STUDY = (
-    ACCESSION,
-    *(UNIQUE_KEYS[level] for level in (Level.STUDY, Level.SERIES, Level.IMAGE)),
-)
 
 
 class LocalPatients(Component):
@@ -54,22 +51,75 @@ class LocalPatients(Component):
     _orders: OrderedStudies
 
     async def with_id(self, number: str) -> list[Person]:
-        """This clinic's patients with an ID, the newest first: of its studies, or else scheduled.
+        """This clinic's patients with an ID, the newest first: of its studies, or else ordered.
 
-        No other clinic is asked.
+        Strangers are left out. No other clinic is asked.
         """
-        return await self._with_ids([number])
+        studies = await self._studies_with(number)
+        orders = await self._orders.with_ids([number])
+        meant = await self._meant(number, studies, orders)
+        theirs = [study for study in studies if not _is_stranger(patient_in(study.record), meant)]
+        return self._people_in(theirs) or meant
 
-    async def _with_ids(self, numbers: Sequence[str]) -> list[Person]:
-        studies = await self._studies_with(numbers)
-        if without_study := set(numbers) - {patient_in(study.record).number for study in studies}:
-            entries = await self._orders.in_worklist()
-            scheduled = (entry for entry in entries if entry.patient.number in without_study)
-            studies += map(self._as_match, scheduled)
-        newest: dict[object, Match] = {}
+    async def strangers_among(
+        self, patients: Collection[StudyPatient]
+    ) -> dict[StudyPatient, list[Person]]:
+        """The strangers among some patients, each with the people whom their ID means here.
+
+        No other clinic is asked. If the archive fails, which the search reports, there are none.
+        """
+        if not (numbers := {patient.number for patient in patients} - {""}):
+            return {}
+        strangers: dict[StudyPatient, list[Person]] = {}
+        with suppress(MeshError):
+            context = self._context
+            stored = await context.executor.read(context.archive.patients_with_ids, numbers)
+            orders = await self._orders.with_ids(numbers)
+            here = [*map(patient_in, stored), *(order.patient for order in orders)]
+            for number, found in self._contested(patients, here).items():
+                its_orders = [order for order in orders if order.patient.number == number]
+                meant = await self._meant(number, await self._studies_with(number), its_orders)
+                strangers |= {patient: meant for patient in found if _is_stranger(patient, meant)}
+        return strangers
+
+    def _contested(
+        self, patients: Iterable[StudyPatient], here: Iterable[StudyPatient]
+    ) -> dict[str, list[StudyPatient]]:
+        """By ID, the patients who may be strangers. For most IDs, all name the same person."""
+        known: dict[str, set[tuple[str, str]]] = {}
+        for patient in here:
+            known.setdefault(patient.number, set()).add((patient.patient_name, patient.birth_date))
+        contested: dict[str, list[StudyPatient]] = {}
+        for patient in patients:
+            others = known.get(patient.number, set()) - {(patient.patient_name, patient.birth_date)}
+            if others or self._patients.links.rejections_of(patient):
+                contested.setdefault(patient.number, []).append(patient)
+        return contested
+
+    async def _meant(
+        self, number: str, studies: Sequence[Match], orders: Sequence[OrderedStudy]
+    ) -> list[Person]:
+        """The people whom an ID means, given its local studies and its orders."""
+        if orders:
+            # A study keeps the alias or the typing errors with which it was made for its order.
+            ordered = [study for study in studies if _is_for_one_of(study, orders)]
+            return self._people_in([*map(self._as_match, orders), *ordered])
+        people = self._people_in(studies)
+        if not any(_is_stranger(one.patient, [other]) for one, other in combinations(people, 2)):
+            return people
+        own_issuer = self._patients.own_issuer
+        context = self._context
+        outside = await context.executor.read(context.archive.outside_studies, number, own_issuer)
+        examined_here = [study for study in studies if study_uid_of(study) not in outside]
+        given_our_id = [study for study in studies if patient_in(study.record).issuer == own_issuer]
+        return self._people_in(examined_here or given_our_id or studies)
+
+    def _people_in(self, studies: Iterable[Match]) -> list[Person]:
+        """A person for each patient, with their first one of these studies."""
+        first: dict[StudyPatient, Match] = {}
         for study in studies:
-            newest.setdefault(patient_in(study.record), study)
-        return list(map(self._patients.person, newest.values()))
+            first.setdefault(patient_in(study.record), study)
+        return list(map(self._patients.person, first.values()))
 
     async def scheduled(self) -> list[Match]:
         """The patients of the worklist, with their sex."""
@@ -81,7 +131,7 @@ class LocalPatients(Component):
 
     async def newest_study(self, person: Person) -> str:
         """The UID of a local patient's newest study, if possible with images; empty without one."""
-        studies = list(filter(person.has, await self._studies_with([person.patient.number])))
+        studies = list(filter(person.has, await self._studies_with(person.patient.number)))
         return study_uid_of(min(studies, key=has_only_attachments)) if studies else ""
 
     async def states_issuer(self, person: Person) -> bool:
@@ -101,14 +151,11 @@ class LocalPatients(Component):
     async def _first_image(self, study_uid: str) -> FirstImage | None:
         return await self._context.executor.read(self._context.archive.first_image, study_uid)
 
-    async def _studies_with(self, numbers: Sequence[str]) -> list[Match]:
-        """The studies here that have one of these local IDs, each ID's newest first."""
-        tags = {*PERSON_TAGS, STUDY_DATE, STUDY_TIME, tag_of("ModalitiesInStudy")}
-        query = Query(Level.STUDY, ((PATIENT_ID, tuple(numbers)),), tuple(sorted(tags)))
+    async def _studies_with(self, number: str) -> list[Match]:
+        """The studies here that have this local ID, the newest first."""
+        tags = {*PERSON_TAGS, ACCESSION, STUDY_DATE, STUDY_TIME, tag_of("ModalitiesInStudy")}
+        query = Query(Level.STUDY, ((PATIENT_ID, (number,)),), tuple(sorted(tags)))
         found = await self._patients.search(query, local_only=True)
-        if found.truncated and (half := len(numbers) // 2):  # an ID may have been cut off
-            first = await self._studies_with(numbers[:half])
-            return first + await self._studies_with(numbers[half:])
         studies = [study for study in found.matches if await self._has_local_id(study)]
         return sorted(studies, key=lambda study: moment_of(study.record), reverse=True)
 
@@ -129,56 +176,11 @@ class LocalPatients(Component):
         owners = await context.executor.read(self._ownership.known_owners, study_uid_of(study))
         return context.node in owners
 
-    async def without_strangers(
-        self, query: Query, selects: Predicate | None
-    ) -> tuple[Query, Predicate | None]:
-        """A query, and `selects` with a filter for the strangers who have its one Patient ID.
 
-        A workstation's list of IDs is answered as it was asked.
-        """
-        if len(exact_values(query, PATIENT_ID)) != 1:
-            return query, selects
-        return with_stranger_filter(query, selects, await self.meant_by(query))
-
-    async def meant_by(self, query: Query) -> dict[str, list[Person]]:
-        """This clinic's patients that a query's Patient IDs mean, by ID.
-
-        An ID means none if the query has the issuer as a key, or names a study or another person.
-        """
-        numbers = exact_values(query, PATIENT_ID)
-        names_study = any(exact_values(query, tag) for tag in _NAMING_A_STUDY)
-        if not numbers or names_study or ISSUER_OF_PATIENT_ID in dict(query.keys):
-            return {}
-        by_id: dict[str, list[Person]] = {}
-        with suppress(MeshError):  # the query itself reports a failing archive
-            for person in await self._with_ids(numbers):
-                by_id.setdefault(person.patient.number, []).append(person)
-        return {
-            number: people
-            for number, people in by_id.items()
-            if any(_fits(query, person.study.record) for person in people)
-        }
-
-
-def with_stranger_filter(
-    query: Query, selects: Predicate | None, meant: Mapping[str, Collection[Person]]
-) -> tuple[Query, Predicate | None]:
-    """A query, and `selects` with a filter for the strangers who have a `meant` patient's ID."""
-    if not meant:
-        return query, selects
-
-    def is_wanted(record: Record) -> bool:
-        people = meant.get(patient_in(record).number)
-        is_stranger = people is not None and _is_stranger(record, people)
-        return not is_stranger and (not selects or selects(record))
-
-    return with_person_tags(query), is_wanted
-
-
-def _fits(query: Query, patient: Record) -> bool:
-    """Whether a patient has the name and birth date that a query asks for, if it asks for any."""
-    keys = tuple(key for key in query.keys if key[0] in (PATIENT_NAME, BIRTH_DATE))
-    return matches(Query(Level.PATIENT, keys), patient, query.rules)
+def whole_ids(query: Query) -> tuple[str, ...]:
+    """The Patient IDs in a query's key, without the `*` that many workstations add at an end."""
+    values = (str(value).strip(" \0").strip("*") for value in dict(query.keys).get(PATIENT_ID, ()))
+    return tuple(value for value in values if value.strip('"') and not set(value) & set("*?"))
 
 
 def with_person_tags(query: Query) -> Query:
@@ -186,14 +188,23 @@ def with_person_tags(query: Query) -> Query:
     return replace(query, returns=query.returns and tuple(sorted({*query.returns, *PERSON_TAGS})))
 
 
-def _is_stranger(record: Record, people: Collection[Person]) -> bool:
-    """Whether a match with these people's ID has another issuer, and is clearly none of them."""
-    other = patient_in(record)
-    for person in people:
-        own = person.patient
-        if own.issuer and other.issuer == own.issuer:
-            return False
-        may_be_same = person.is_linked_with(other) or not compare(own, other, Ids.LINKED).is_other
-        if may_be_same and not person.rejects(other):
+def _is_for_one_of(study: Match, orders: Iterable[OrderedStudy]) -> bool:
+    accession = stripped_text(study.record, ACCESSION)
+    return any(
+        order.study_uid == study_uid_of(study) or (accession and order.accession == accession)
+        for order in orders
+    )
+
+
+def _is_stranger(patient: StudyPatient, meant: Sequence[Person]) -> bool:
+    """Whether a patient with these people's ID is clearly none of them.
+
+    A placeholder could be anybody, so it counts only if the ID means nobody with a name.
+    """
+    if not meant or any(person.patient == patient for person in meant):
+        return False
+    for person in [one for one in meant if not is_unidentified(one.patient)] or meant:
+        is_other = compare(person.patient, patient, Ids.LINKED).is_other
+        if (person.is_linked_with(patient) or not is_other) and not person.rejects(patient):
             return False
     return True

@@ -48,7 +48,7 @@ from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.query.mixed_studies import patient_of
-from meshpacs.query.query import Query
+from meshpacs.query.query import Query, Row
 from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding.relabelling import Label
 from meshpacs.transcoding.worker_pool import Transcoder
@@ -98,6 +98,10 @@ Recipient = LocalUser | OtherMember | CopyHolder | LinkVisitor | CollectionReade
 
 Rule = Callable[[Recipient], Awaitable[Collection[str]]]
 """Returns the studies that a recipient must not get."""
+
+
+FindIssuers = Callable[[str, Collection[Row]], Awaitable[Sequence[Label]]]
+"""Returns the labels of a study's strangers; see `node/local_ids/stated_issuers.py`."""
 
 
 class Rules(NamedTuple):
@@ -323,6 +327,11 @@ class OpenStudy:
         self._correction: Correction | None = None
         self.labels: Sequence[Label] = ()
         """The local values that data sets get after the correction; see `node/local_ids/`."""
+        self.find_issuers: FindIssuers | None = None
+        """Set if data sets and metadata are to state the issuer of a stranger."""
+        self.rows: Collection[Row] = ()
+        """The holders' rows for the study, which name its patient while it is not here."""
+        self._issuers: Sequence[Label] = ()
 
     def entries(self) -> tuple[InstanceEntry, ...]:
         """The instances that are here, and that the recipient may get."""
@@ -346,6 +355,17 @@ class OpenStudy:
         if self._correction is None:
             self._correction = await self._executor.read(self._read_correction)
         return self._correction
+
+    async def stated_issuers(self) -> Sequence[Label]:
+        """The labels that add an issuer. They are found at their first use: frames need none."""
+        if self.find_issuers is not None:
+            self._issuers = await self.find_issuers(self.uid, self.rows)
+            self.find_issuers = None
+        return self._issuers
+
+    async def all_labels(self) -> Sequence[Label]:
+        """The labels that data sets get, of which the first that fits applies."""
+        return (*self.labels, *await self.stated_issuers())
 
     async def has_newer_correction(self) -> bool:
         """Whether the study's correction has changed since its first use."""
@@ -381,11 +401,10 @@ class OpenStudy:
 
     async def _unconverted(self, entry: InstanceEntry) -> DataSet | None:
         correction = await self.correction()
-        if not (correction or self.labels):
+        labels = await self.all_labels()
+        if not (correction or labels):
             return data_set_of(entry)
-        read = partial(
-            self._contents.read_corrected_beginning, entry.content, correction, self.labels
-        )
+        read = partial(self._contents.read_corrected_beginning, entry.content, correction, labels)
         beginning = await self._executor.read(read)
         return None if beginning is None else data_set_of(entry, *beginning)
 
@@ -394,9 +413,9 @@ class OpenStudy:
         self, entry: InstanceEntry, syntax: str
     ) -> AsyncIterator[bytes | bytearray]:
         """A whole data set in memory, corrected. Compressed pixels are decoded if necessary."""
-        read = partial(
-            self._contents.read_corrected, entry.content, await self.correction(), self.labels
-        )
+        correction = await self.correction()
+        labels = await self.all_labels()
+        read = partial(self._contents.read_corrected, entry.content, correction, labels)
         async with self._transcoder.converted(entry, syntax, read) as data:
             yield data
 

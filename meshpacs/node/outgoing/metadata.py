@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from functools import partial
 from itertools import chain
 from math import inf
+from typing import Any
 
 import msgspec
 import trio
@@ -15,6 +16,7 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component, Frozen
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_plan import ASSUMED_BYTES_S
 from meshpacs.mesh.fetching.metadata_client import request_metadata
@@ -26,11 +28,16 @@ from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.outgoing.holder_checks import HolderChecks
 from meshpacs.node.outgoing.local_studies import LocalStudies
 from meshpacs.query.query import CompletenessReport
+from meshpacs.transcoding.relabelling import Label
 
 Holdings = dict[NodeId, tuple[InstanceEntry, ...]]
 
 SMALL_BYTES = 16 * 1024
 """Compressed metadata of fewer bytes is read without a thread."""
+
+
+_ID_KEY = f"{PATIENT_ID:08X}"
+_ISSUER_KEY = f"{ISSUER_OF_PATIENT_ID:08X}"
 
 
 class StudyMetadata(Frozen):
@@ -45,6 +52,8 @@ class StudyMetadata(Frozen):
     """The members that were asked; None if none had to be."""
     not_sent: frozenset[str] = frozenset()
     """Images at other members for which neither the metadata nor the file has arrived."""
+    issuers: Sequence[Label] = ()
+    """The labels that give a stranger's images their issuer."""
 
     @property
     def reasons(self) -> dict[str, str]:
@@ -64,6 +73,18 @@ class StudyMetadata(Frozen):
 
     def documents(self) -> Iterator[bytes]:
         """Each image once, as DICOM JSON. A `BulkDataURI` is relative to the study's address."""
+        documents = self._stored_documents()
+        return map(self._with_issuer, documents) if self.issuers else documents
+
+    def _with_issuer(self, document: bytes) -> bytes:
+        image = msgspec.json.decode(document, type=dict[str, Any])
+        for label in self.issuers:
+            has_id = image.get(_ID_KEY, {}).get("Value") == list(label.stored[PATIENT_ID])
+            if has_id and not image.get(_ISSUER_KEY, {}).get("Value"):
+                image[_ISSUER_KEY] = {"vr": "LO", "Value": label.stored[ISSUER_OF_PATIENT_ID]}
+        return msgspec.json.encode(dict(sorted(image.items())))
+
+    def _stored_documents(self) -> Iterator[bytes]:
         left = set(self.wanted)
         for series in self.own:
             for sop_uid, document in series.instances():
@@ -125,7 +146,15 @@ class MetadataFinder(Component):
         if lacking or not (own or received):
             await self._fetch(selection, lacking.values())
             own = await self._own(selection)
-        return await self._result(open_study, selection, own, elsewhere, tuple(received), report)
+
+        async def open_with_rows() -> OpenStudy:
+            opened = await open_study()
+            opened.rows = [row for rows in checked.rows.values() for row in rows]
+            return opened
+
+        return await self._result(
+            open_with_rows, selection, own, elsewhere, tuple(received), report
+        )
 
     async def _own(self, selection: Selection) -> tuple[InstanceEntry, ...]:
         """The selected images that are here."""
@@ -208,7 +237,10 @@ class MetadataFinder(Component):
         sent = {uid for block in received for uid in await trio.to_thread.run_sync(_uids, block)}
         wanted = here | elsewhere.keys()
         not_sent = elsewhere.keys() - here - sent
-        return StudyMetadata(found, received, frozenset(wanted), report, frozenset(not_sent))
+        issuers = await opened.stated_issuers()
+        return StudyMetadata(
+            found, received, frozenset(wanted), report, frozenset(not_sent), issuers
+        )
 
 
 def _lacking(

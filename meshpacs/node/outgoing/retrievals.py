@@ -17,7 +17,7 @@ from meshpacs.mesh.fetching.fetch_manager import FetchHandle, FetchManager
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.entry_cache import EntryCache
-from meshpacs.node.outgoing.gate import Gate, OpenStudy, Withheld, recipient
+from meshpacs.node.outgoing.gate import FindIssuers, Gate, OpenStudy, Withheld, recipient
 from meshpacs.node.outgoing.holder_checks import NOT_NEEDED, CheckResult, HolderChecks
 from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
 from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
@@ -48,6 +48,7 @@ class Retrievals:
         fetcher: FetchManager,
         local_studies: LocalStudies,
         checks: HolderChecks,
+        find_issuers: FindIssuers,
     ) -> None:
         """Studies are opened at the gate for `recipient()`."""
         self._context = finder.context
@@ -56,6 +57,7 @@ class Retrievals:
         self._fetcher = fetcher
         self._local_studies = local_studies
         self._checks = checks
+        self.find_issuers = find_issuers
         self._metadata = MetadataFinder(finder.context, local_studies, checks, fetcher)
         self._entry_cache = EntryCache(finder.context.executor)
         self._viewed: OrderedDict[Selection, Selection] = OrderedDict()
@@ -143,6 +145,7 @@ class Retrievals:
         """Pass the gate. Call it once the study is found, so that the audit log is accurate."""
         event = Event.EXPORTED if export else Event.OPENED
         study = await self._gate.open(recipient(), study_uid, event, or_part=is_part)
+        study.find_issuers = self.find_issuers
         await self._context.events.opened.tell(study_uid)
         return study
 

@@ -232,6 +232,10 @@ class PatientLinks:
         """All links, the oldest first."""
         return self._file.now.links
 
+    def has_links(self, number: str) -> bool:
+        """Whether any link names this Patient ID."""
+        return bool(self._read().links.naming(number))
+
     def rejected(self) -> tuple[PatientLink, ...]:
         """All rejected matches, the oldest first."""
         return self._file.now.rejected

@@ -1,6 +1,6 @@
 """`OrderedStudies`: says whether this clinic has ordered, scheduled or performed a study."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import NamedTuple
 
 import trio
@@ -12,7 +12,7 @@ from meshpacs.node.patients.person import SEX, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.performed_steps import PerformedSteps
-from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.node.worklist.practice_store import PlacedOrder, PracticeStore
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.reported_images import NO_IMAGES
 from meshpacs.query.same_person import Ids, compare
@@ -61,6 +61,11 @@ class OrderedStudies(Component):
         )
         return [*own, *others]
 
+    async def with_ids(self, numbers: Collection[str]) -> list[OrderedStudy]:
+        """The studies of the worklist entries and orders that have one of these Patient IDs."""
+        entries = [entry for entry in await self.in_worklist() if entry.patient.number in numbers]
+        return entries + _not_cancelled(await self._practice.orders_of(*numbers))
+
     async def ordered_for(self, number: str) -> list[tuple[float, StudyPatient]]:
         """The last change and the patient of each order, entry and step with this Patient ID.
 
@@ -92,14 +97,7 @@ class OrderedStudies(Component):
         if any(step.modality not in NO_IMAGES for step in steps):
             return True
         placed = await self._practice.orders_for(uid, accession)
-        orders = [
-            *(
-                OrderedStudy(order.study_uid, order.accession, order.patient)
-                for order in placed
-                if not order.cancelled
-            ),
-            *await self.in_worklist(),
-        ]
+        orders = _not_cancelled(placed) + await self.in_worklist()
         return any(
             order.study_uid == uid
             or (
@@ -109,3 +107,11 @@ class OrderedStudies(Component):
             )
             for order in orders
         )
+
+
+def _not_cancelled(orders: Iterable[PlacedOrder]) -> list[OrderedStudy]:
+    return [
+        OrderedStudy(order.study_uid, order.accession, order.patient)
+        for order in orders
+        if not order.cancelled
+    ]

@@ -374,9 +374,10 @@ class PracticeStore(Component):
         found = await self._select(PlacedOrder, source, numbers.placer, numbers.filler)
         return [order for order in found if order.numbers.agree_with(numbers)]
 
-    async def orders_of(self, patient_id: str) -> list[PlacedOrder]:
-        """The orders with this Patient ID of any issuer, including cancelled ones."""
-        return await self._select(PlacedOrder, "orders WHERE patient_id = ?", patient_id)
+    async def orders_of(self, *patient_ids: str) -> list[PlacedOrder]:
+        """The orders with these Patient IDs of any issuer, including cancelled ones."""
+        source = "orders WHERE patient_id IN (SELECT value FROM json_each(?))"
+        return await self._select(PlacedOrder, source, msgspec.json.encode(patient_ids).decode())
 
     async def has_order_with_issuer(self, issuer: str) -> bool:
         select = f"SELECT 1 FROM orders WHERE {_ISSUER} = ? LIMIT 1"

@@ -189,11 +189,17 @@ class Clinic:
         return json.loads(response.splitlines()[-1])
 
     async def _request(self, method: str, target: str, body: bytes | None) -> tuple[int, bytes]:
+        return await self.request(self._app, self.home.admin_token(), method, target, body)
+
+    async def request(
+        self, app: ASGIApp, token: str, method: str, target: str, body: bytes | None = None
+    ) -> tuple[int, bytes]:
+        """The status and body of an application's response."""
         path, _, query = target.partition("?")
-        token = f"Bearer {self.home.admin_token()}".encode()
         scope = {
             "type": "http", "method": method, "path": path, "query_string": query.encode(),
-            "headers": [(b"host", b"localhost"), (b"authorization", token)],
+            "headers": [(b"host", b"localhost"), (b"authorization", f"Bearer {token}".encode())],
+            "client": ("127.0.0.1", 1), "server": ("127.0.0.1", 80),
         }  # fmt: skip
         unread, sent = [{"type": "http.request", "body": body or b""}], list[Message]()
 
@@ -204,7 +210,7 @@ class Clinic:
             sent.append(message)
 
         with on(self.host):
-            await self._app(scope, receive, send)
+            await app(scope, receive, send)
         return sent[0]["status"], b"".join(message.get("body", b"") for message in sent)
 
     async def store(self, file: bytes, title: str = "CT1") -> bool:
@@ -331,7 +337,7 @@ class _Connection:
             status=status,
             read=body.read,
             readline=body.readline,
-            getheader=lambda _, default: default,
+            getheader=lambda _last_event: json.loads(content.splitlines()[-1])["event"],
         )
 
     def close(self) -> None:

@@ -43,6 +43,7 @@ from tests.campaigns.lifecycle.reports import check_reports, following_reports
 from tests.campaigns.lifecycle.routers import RoutersWorld
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import KINDS, STUDIES, DoesNotFitError, Step, draw, read_steps
+from tests.campaigns.lifecycle.strangers import steps as strangers
 from tests.campaigns.lifecycle.world import FOUNDING_S, Rule, Violation, World
 
 SIZES = (3, 3, 3, 3, 4, 5)
@@ -175,6 +176,13 @@ SUBJECTS = {
         PracticeWorld, (2,), practice_steps.random_steps, lambda _: nullcontext(), check_practice
     ),
     "pairs": Subject(PairsWorld, (2,), pair_steps, lambda _: nullcontext(), check_effects),
+    "strangers": Subject(
+        strangers.StrangersWorld,
+        (3,),
+        strangers.random_steps,
+        lambda _: nullcontext(),
+        strangers.check_strangers,
+    ),
     "additions": Subject(World, (3,), addition_steps, lambda _: nullcontext(), check_additions),
     "forwarding": Subject(World, (3,), random_steps, _following_forwarding, check_forwarding),
     "hiding": Subject(

@@ -9,6 +9,7 @@ from tests.campaigns.lifecycle.images import Image, Version
 from tests.campaigns.lifecycle.reading import is_blocked, is_closed, is_open
 from tests.campaigns.lifecycle.results import check_results
 from tests.campaigns.lifecycle.versions import check_versions, shared_versions
+from tests.campaigns.lifecycle.ways_in import check_ways_in
 from tests.campaigns.lifecycle.world import Rule, World
 
 WEEK_S = 7 * DAY_S
@@ -29,9 +30,10 @@ async def check_rules(world: World) -> None:
         check_versions(world, clinic)
     await check_results(world)
     if world.running:
-        await _search_finds_nothing_forbidden(
-            world, world.running[world.count % len(world.running)]
-        )
+        asker = world.running[world.count % len(world.running)]
+        await _search_finds_nothing_forbidden(world, asker)
+        if numbers := sorted(set(world.patients.values())):
+            await check_ways_in(world, asker, numbers[world.count // 2 % len(numbers)])
 
 
 def _nothing_is_lost(world: World) -> None:

@@ -53,6 +53,7 @@ class Rule(StrEnum):
     FORWARDED = "a rule forwards each new image, or lists its study as unsent"
     RIGHT_CHART = "nothing is filed under another person or examination than staff have decided"
     RIGHT_PATIENT = "a study shows one patient everywhere: the one that staff have last confirmed"
+    ONE_PERSON = "a Patient ID means one person, by each way in"
     OWN_VERSION = "an owner shows its own version, with its own corrections"
     ONE_VERSION = "of the images that several owners have, a clinic shows one owner's"
     VERSIONS = "a report's versions follow its sender's statuses and times"

@@ -1,4 +1,4 @@
-"""An import does not file another institution's CD under one of this clinic's patients."""
+"""An import names the studies of other institutions that have another person's Patient ID."""
 
 import io
 import json
@@ -12,14 +12,12 @@ import pytest
 import structlog.testing
 import trio
 
-from meshpacs.archive.file_import.other_archives import TEMPORARY
-from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.incoming import file_patients, tar_import
+from meshpacs.node.incoming import tar_import
 from meshpacs.node.incoming.file_patients import FileStudy
 from meshpacs.node.incoming.foreign_ids import IdUse
-from meshpacs.web.admin_api import ROUTES, admin_app
+from meshpacs.web.admin_api import admin_app
 from meshpacs.web.server import serve_http
 from tests.cli.served_node import run
 from tests.mesh.fetching.fetch_nodes import instance
@@ -87,32 +85,8 @@ async def importing(node, way, monkeypatch):
         stop.set()
 
 
-def issuers(node):
-    return {s.study_uid: s.patient.issuer for s in node.context.archive.patient_studies(["88121"])}
-
-
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize(("issuer", "stated"), [("SOUTH", "SOUTH"), ("WEST", "")])
-async def test_a_cd_with_a_strangers_id_is_refused_until_its_issuer_is_named(
-    west, tmp_path, monkeypatch, way, issuer, stated
-):
-    without_institution = image("1.2", **OLGA | {"InstitutionName": ""})
-    cd = written(tmp_path / "cd", without_institution, image("1.3", **OLGA))
-    async with importing(west, way, monkeypatch) as command:
-        refusal = (await command(cd)).exception
-        assert isinstance(refusal, LocalFault)
-        assert "from Süd, and their Patient ID 88121 belongs to another person" in refusal.what
-        assert "`--issuer WEST`" in refusal.mend
-        result = await command(cd, "--issuer", issuer, "--json")
-        summary = json.loads(result.stdout)
-        assert (result.return_value, summary["stored"], summary["foreign_studies"]) == (0, 2, [])
-    assert issuers(west) == {"1.1": "", "1.2": stated, "1.3": stated}
-
-
-@pytest.mark.parametrize("way", WAYS)
-async def test_a_larger_import_stores_such_studies_and_names_each_once(
-    west, tmp_path, monkeypatch, way
-):
+async def test_an_import_stores_such_studies_and_names_each_once(west, tmp_path, monkeypatch, way):
     files = [image(study, number, **OLGA) for study in ("1.2", "1.3") for number in (1, 2)]
     folder = written(tmp_path / "archive", *files, image("1.4", PatientID="5", **OLGA))
     async with importing(west, way, monkeypatch) as command:
@@ -164,31 +138,3 @@ async def test_the_copy_of_a_members_patient_does_not_take_an_id(tmp_path):
         await west.fetch("1.1")
         summary = await west.take_in(tmp_path / "cd", {"1": image("1.2", **OLGA)})
     assert (summary.stored, summary.foreign_studies) == (1, ())
-
-
-async def test_the_check_of_an_ordinary_cd_reads_one_file(west, tmp_path, monkeypatch):
-    read = []
-    study_in = file_patients.study_in
-    monkeypatch.setattr(file_patients, "study_in", lambda one: read.append(one) or study_in(one))
-    files = {str(number): image("1.2", number, **KARL) for number in range(1, 4)}
-    assert ((await west.take_in(tmp_path / "cd", files)).stored, len(read)) == (3, 1)
-
-
-async def test_what_dicom_get_has_retrieved_is_not_refused(west, tmp_path):
-    summary = await west.take_in(tmp_path / f"{TEMPORARY}1", {"1": image("1.2", **OLGA)})
-    assert summary.stored == 1
-
-
-async def test_a_service_without_the_check_imports_as_before(west, tmp_path, monkeypatch):
-    released = [route for route in ROUTES if route.path != "/v1/import/check"]
-    monkeypatch.setattr("meshpacs.web.admin_api.ROUTES", released)
-    async with importing(west, "service", monkeypatch) as command:
-        result = await command(written(tmp_path / "cd", image("1.2", **OLGA)))
-    assert "1 instance stored" in result.stdout
-
-
-async def test_the_check_keeps_no_huge_header_in_memory(west, tmp_path, monkeypatch):
-    monkeypatch.setattr(file_patients, "MAX_HEADER_BYTES", 100_000)
-    huge = image("1.2", EncapsulatedDocument=bytes(3_000_000), **OLGA)
-    summary = await west.take_in(tmp_path / "cd", {"1": huge})
-    assert (summary.stored, len(summary.foreign_studies)) == (1, 1)

@@ -164,7 +164,7 @@ async def test_of_two_local_ids_only_the_survivor_of_a_merge_is_used(clinics):
     assert await clinics.ids_in_prior() == {"9"}
 
 
-async def test_all_studies_get_the_id_of_the_newest_order_unless_a_stranger_has_it(clinics):
+async def test_all_studies_get_the_id_of_the_newest_order_unless_it_means_two_people(clinics):
     patients = clinics.nord.service.patients
     await send(clinics.nord, image("1.5", PatientID="9", StudyDate="20010101"))
     eva, _ = (await patients.decide(OWN, "1.5", "dora", same=True)).patients
@@ -178,6 +178,10 @@ async def test_all_studies_get_the_id_of_the_newest_order_unless_a_stranger_has_
     assert [patient_in(row).number for row in await clinics.find("PatientID=9")] == ["9"] * 3
     stranger = image("1.6", PatientID="9", PatientName="Klee^Kurt", PatientBirthDate="19620708")
     await send(clinics.nord, stranger)
+    assert await clinics.ids_in_prior() == {"9"}
+    save_entry(
+        clinics.nord.home, Entry("Klee^Kurt", "9", "19620708", modality="CT", description="Hip"), ""
+    )
     assert await clinics.ids_in_prior() == {"7"}
 
 

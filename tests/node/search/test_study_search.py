@@ -37,7 +37,8 @@ async def test_studies_of_all_clinics_are_found_and_missing_clinics_are_named(tm
         other_image = instance(2, study="1.2.826.0.1.1")
         await nord.take_in(tmp_path / "a", {"1": shared})
         await west.take_in(tmp_path / "b", {"1": shared, "2": other_image, "3": study(2)})
-        own = await search_own_archive(nord.service.finder, SEARCH)
+        search = await nord.service.id_searches.by_text(SEARCH)
+        own = await search_own_archive(nord.service.finder, search)
         assert _uids(own) == {"1.2.826.0.1.1": 1}
 
         shown = []
@@ -45,7 +46,7 @@ async def test_studies_of_all_clinics_are_found_and_missing_clinics_are_named(tm
         async def show(found):
             shown.append(found)
 
-        await search_all_clinics(nord.service.finder, SEARCH, show)
+        await search_all_clinics(nord.service.finder, search, show)
         assert _uids(shown[-1]) == {"1.2.826.0.1.1": 2, "1.2.826.0.1.2": 1}
         assert (shown[-1].ended, shown[-1].asked, shown[-1].missing) == (True, 2, ())
         both = next(match for match in shown[-1].matches if len(match.holders) == 2)
@@ -53,7 +54,7 @@ async def test_studies_of_all_clinics_are_found_and_missing_clinics_are_named(tm
 
         gone = west.context.node
         await west.stop()
-        await search_all_clinics(nord.service.finder, SEARCH, show)
+        await search_all_clinics(nord.service.finder, search, show)
         assert _uids(shown[-1]) == {"1.2.826.0.1.1": 1}
         assert [(m.node, m.status) for m in shown[-1].missing] == [(gone, Status.UNREACHABLE)]
 
@@ -80,7 +81,8 @@ async def clinics(tmp_path):
 
 
 async def _pages(node, order, text="", **words):
-    pages, search = [], read_search(text, (), date(2026, 12, 23), **words)
+    pages, typed = [], read_search(text, (), date(2026, 12, 23), **words)
+    search = await node.service.id_searches.by_text(typed)
 
     async def show(found):
         pages.extend([found] * found.ended)
@@ -112,7 +114,7 @@ async def test_pages_are_full_although_members_send_studies_that_the_text_leaves
     assert [len(page.matches) for page in await _pages(nord, order, "anna")] == [3, 3, 2]
     found = _listed(await _pages(nord, order, description="chéad ct", referrer="b"))
     assert [match.record[0x0020_000D] for match in found] == [("1.22",), ("1.20",)]
-    search = read_search("anna P3", (), date(2026, 12, 23))
+    search = await nord.service.id_searches.by_text(read_search("anna P3", (), date(2026, 12, 23)))
     result = await find_text(
         nord.service.finder, search, ALL_STUDIES, None, local_only=False, budget_us=None
     )
@@ -172,7 +174,7 @@ async def test_a_member_that_does_not_reach_the_page_is_named(clinics, monkeypat
     monkeypatch.setattr(sorted_page, "CATCH_UP_ROUNDS", 0)
     for passed, missing in (((), [west.context.node]), (positions, [])):
         show, later = AsyncMock(), replace(order, after=positions[20], count=2)
-        everybody = read_search("", (), date(2026, 12, 23))
+        everybody = await nord.service.id_searches.by_text(read_search("", (), date(2026, 12, 23)))
         await search_all_clinics(nord.service.finder, everybody, show, later, passed)
         assert [each.node for each in show.call_args.args[0].missing] == missing
 

@@ -69,9 +69,10 @@ def ae() -> None:
     help="Let its rejection notes also hide images that others have sent.",
 )
 @click.option(
-    "--local-ids",
-    is_flag=True,
-    help="Give it other clinics' confirmed priors under this clinic's Patient ID.",
+    "--local-ids/--no-local-ids",
+    default=None,
+    help="Give it other clinics' confirmed priors under this clinic's Patient ID. Default for a "
+    "new AE that may find and retrieve, and is not shared. Decline it for an archive or a program.",
 )
 def add(title: str, host: str, home: Home, **options: Any) -> Output:
     """Allow a modality or workstation (an AE) to connect to this node.

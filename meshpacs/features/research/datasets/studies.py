@@ -25,7 +25,7 @@ from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
 from meshpacs.node.outgoing.gate import LocalUser, OpenStudy
 from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
 from meshpacs.node.outgoing.metadata import StudyMetadata
-from meshpacs.query.matching import Predicate
+from meshpacs.node.search.sorted_page import Selector
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.order import position_of
 from meshpacs.query.query import Order, Query
@@ -90,13 +90,14 @@ class CollectionStudies:
         yield _Pages(self, query, await self._prepare(query))
 
     async def find_sorted(
-        self, query: Query, order: Order, has: Predicate, *, local_only: bool, budget_us: Micros
+        self, query: Query, order: Order, selector: Selector, *, local_only: bool, budget_us: Micros
     ) -> tuple[QueryResult, tuple[str, str] | None]:
         """Like `Finder.find_sorted`, within the collection."""
         del local_only, budget_us
         withheld = await self._prepare(query)
         rows, more = await self._executor.search(replace(query, order=order), withheld)
-        matches = tuple(Match(row.record, (self.node,)) for row in rows if has(row.record))
+        await selector.learn(row.record for row in rows)
+        matches = tuple(Match(row.record, (self.node,)) for row in rows if selector.has(row.record))
         result = QueryResult(matches, None, truncated=False, unresolved=0)
         return result, position_of(rows[-1].record, order) if more else None
 

@@ -16,6 +16,7 @@ from meshpacs.dataset.attributes import (
     levels_to,
 )
 from meshpacs.dataset.dicom_json import JsonAttribute, dicom_json
+from meshpacs.node.search.sorted_page import Selector
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import Predicate
 from meshpacs.query.merge import QueryResult
@@ -58,6 +59,18 @@ and the issuer of its Patient ID. It also has those of upper levels whose UID is
 and Timezone Offset From UTC if that is known."""
 
 
+class _NameSelector(Frozen):
+    """The `Selector` for fuzzy names, which needs nothing but the record."""
+
+    is_wanted: Predicate | None
+
+    async def learn(self, records: Iterable[Record]) -> None:
+        pass
+
+    def has(self, record: Record) -> bool:
+        return self.is_wanted is None or self.is_wanted(record)
+
+
 class SearchRequest(Frozen):
     """One search."""
 
@@ -66,8 +79,8 @@ class SearchRequest(Frozen):
     """Tags that each match has, with or without a value."""
     limit: int
     offset: int
-    selects: Predicate | None = None
-    """A further filter on the matches of `query`, for fuzzy names or a former Patient ID."""
+    selector: Selector
+    """A further filter on the matches of `query`, for fuzzy names or by Patient ID."""
     includes_issuer: bool = False
     """Whether `includefield` names the Issuer of Patient ID, so the client tells issuers apart."""
 
@@ -133,7 +146,7 @@ def read_search(
         tuple(sorted(returned)),
         min(_number(options, "limit", MAX_WEB_MATCHES), MAX_WEB_MATCHES),
         offset,
-        selects,
+        _NameSelector(selects),
         includes_issuer=any(attributes.ISSUER_OF_PATIENT_ID in _field(field) for field in fields),
     )
 

@@ -42,13 +42,12 @@ async def search(level: Level, node: Served, request: Request) -> Response:
         if name in request.path_params
     }
     asked = read_search(level, path, request.query_params.multi_items())
-    if isinstance(node, WholeNode):  # a collection has only pseudonyms
-        query = asked.query
-        selects = asked.selects
-        if not asked.includes_issuer and person_in(request) is None:
-            query, selects = await node.local_patients.without_strangers(query, selects)
-        query, selects = node.finder.former_ids.in_query(query, selects)
-        asked = replace(asked, query=query, selects=selects)
+    # A collection has only pseudonyms, and a patient's root has its own filter.
+    if isinstance(node, WholeNode) and person_in(request) is None:
+        id_search = await node.id_searches.by_keys(
+            asked.query, asked.selector.has, tells_issuers_apart=asked.includes_issuer
+        )
+        asked = replace(asked, query=id_search.query, selector=id_search)
     answer = await _find_page(node, request, asked)
     if answer is None:
         return Response(status_code=503)  # the client has left, so nobody reads this

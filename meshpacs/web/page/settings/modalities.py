@@ -116,9 +116,21 @@ class ModalityViews(Views):
             services=services,
             tls="tls" in form,
             shared="shared" in form,
-            local_ids="local_ids" in form,
+            local_ids=False if "no_local_ids" in form else None,
         )
         await trio.to_thread.run_sync(work)
+        return redirect(request, "/machines")
+
+    @post("/machines/local-ids", UserRole.ADMINISTRATOR)
+    async def use_local_ids(self, request: Request) -> Response:
+        """Give a listed workstation confirmed priors under this clinic's Patient IDs."""
+        form = await read_form(request)
+        file = self._node.context.home.ae_registry_file
+        title = form.get("title", "")
+        host = form.get("host", "")
+        listed = await trio.to_thread.run_sync(read_ae_registry, file)
+        if any((entry.title, entry.host) == (title, host) for entry in listed):
+            await trio.to_thread.run_sync(partial(add_ae, file, title, host, local_ids=True))
         return redirect(request, "/machines")
 
     @post("/machines/remove", UserRole.ADMINISTRATOR)

@@ -23,6 +23,7 @@ from meshpacs.features.reports.needs import NeedMark
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.core.routes import SendEvents
+from meshpacs.node.local_ids.id_search import IdSearch, Listed
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.sorted_page import FoundStudies
@@ -124,6 +125,13 @@ class Studies(Views):
         key, uid = (text[:MAX_VALUE_CHARACTERS] for text in after)
         return _show(request, replace(search, pages=(*search.pages, (key, uid))))
 
+    @post("/studies/strangers")
+    async def switch_to_strangers(self, request: Request) -> Response:
+        """List the strangers who have the Patient ID of a search, or `back` its patient again."""
+        lists_strangers = "back" not in await read_form(request)
+        search = replace(_known_search(request), pages=(), lists_strangers=lists_strangers)
+        return _show(request, search)
+
     @post("/studies/filters")
     async def use_filters(self, request: Request) -> Response:
         """`keep` the filters of the search under a name, or `use` or `remove` saved filters."""
@@ -163,10 +171,15 @@ class Studies(Views):
         marked = Marked(mark, changed, len(uids) - changed)
         return redirect(request, f"/studies?search={keep(search)}&marked={keep(marked)}")
 
+    async def _prepared(self, search: Search, states: ReportStates, *, ours: bool) -> IdSearch:
+        listed = Listed.STRANGERS if search.lists_strangers else Listed.PATIENT
+        typed = states.narrowed(search.read(), ours=ours)
+        return await self._node.id_searches.by_text(typed, listed)
+
     async def _own_studies(self, search: Search) -> set[str]:
         """The UIDs of this clinic's studies on all pages of a list."""
         states = await ReportStates.read(self._node, self._node.reports, search.filters.report)
-        typed = states.narrowed(search.read(), ours=True)
+        typed = await self._prepared(search, states, ours=True)
         uids = set[str]()
         order = replace(search.order, after=None, count=MARKED_TOGETHER)
         while True:
@@ -221,10 +234,11 @@ class Studies(Views):
         user = self._user(request)
         marked = caller.session and caller.session.kept(request.query_params.get("marked", ""))
         states = await ReportStates.read(node, node.reports, search.filters.report)
+        strangers = 0
         if fault is None:
-            found = await search_own_archive(
-                node.finder, states.narrowed(search.read(), ours=search.filters.ours), search.order
-            )
+            typed = await self._prepared(search, states, ours=search.filters.ours)
+            found = await search_own_archive(node.finder, typed, search.order)
+            strangers = len(typed.strangers)
         if caller.session:
             caller.session.keep(search, LAST_LIST)
             self._last_filters[caller.name] = search.filters
@@ -250,6 +264,7 @@ class Studies(Views):
             refresh_s=max(REFRESH_S, node.member_count() // 2),
             needs_names=node.naming.is_needed,
             has_issuer=bool(node.patients.own_issuer),
+            strangers=strangers,
             **await self._listed(
                 texts_of(request), search, found, states, over=search.filters.here
             ),
@@ -259,12 +274,13 @@ class Studies(Views):
     async def found(self, request: Request) -> ASGIApp:
         """Stream the current page of the list. Each event has the whole page, as HTML."""
         search = _kept_search(request) or Search()
+        kept = request.query_params.get("search", "")
         finder = self._node.finder
 
         async def work(send: SendEvents) -> None:
             _, seen = self._node.context.archive.transactions
             states = await ReportStates.read(self._node, self._node.reports, search.filters.report)
-            typed = states.narrowed(search.read(), ours=search.filters.ours)
+            typed = await self._prepared(search, states, ours=search.filters.ours)
             restricted = await self._node.gate.withheld(LinkVisitor())
 
             async def show(found: FoundStudies) -> None:
@@ -272,6 +288,7 @@ class Studies(Views):
                 listed = await self._listed(
                     texts_of(request), search, found, states, over=found.ended
                 )
+                listed |= {"strangers": len(typed.strangers), "kept": kept}
                 parts = {
                     part: self._writer.write(request, f"study_{part}.html", **listed)
                     for part in ("rows", "state", "pager")
@@ -330,7 +347,7 @@ class Studies(Views):
         node = self._node
         found = FoundStudies((), after)
         states = await ReportStates.read(node, node.reports, ReportState.UNREAD)
-        typed = states.narrowed(search.read(), ours=search.filters.ours)
+        typed = await self._prepared(search, states, ours=search.filters.ours)
         restricted = await node.gate.withheld(LinkVisitor())
 
         async def keep(page: FoundStudies) -> None:

@@ -82,6 +82,8 @@ class Search(Frozen):
     """The position at which each earlier page ended."""
     all_text: bool = False
     """Whether the text is searched in all attributes."""
+    lists_strangers: bool = False
+    """Whether it lists the other people with its Patient ID, instead of this clinic's patient."""
 
     @property
     def fault(self) -> LocalFault | None:
