@@ -37,6 +37,12 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
             issuer=", ".join(view.kept_issuers),
             own_id=view.own_alternative,
         )
+    for patient_id in view.objections_left:
+        yield phrase(
+            "The restriction or opt-out of the Patient ID {id} ends for these images, because they "
+            "are another person's. If it was meant for this person, enter it for the new ID first.",
+            id=patient_id,
+        )
     if view.staying:
         yield phrase(
             "These values of the former patient stay in the images: {values}.",

@@ -55,7 +55,7 @@ from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query import typed_patient
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
-from meshpacs.query.mixed_studies import COMPARED_TAGS
+from meshpacs.query.mixed_studies import COMPARED_TAGS, patient_of
 from meshpacs.query.order import STUDY_DATE, STUDY_TIME
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare, compare_records
@@ -187,8 +187,7 @@ class PatientCorrections(Component):
             )
             for uid in studies
         }
-        if not is_merge:
-            await self._keep_objections(rows, wanted, confirmed=confirmed)
+        left = () if is_merge else await self._keep_objections(rows, wanted, confirmed=confirmed)
 
         # Entries and results are read before and after, to report what the correction did to them.
         is_by_staff = confirmed and not is_listed
@@ -220,6 +219,7 @@ class PatientCorrections(Component):
             staying=checked.staying,
             own_alternative=checked.own_alternative,
             kept_issuers=checked.kept_issuers,
+            objections_left=left,
         )
 
     async def _correctable(
@@ -482,12 +482,16 @@ class PatientCorrections(Component):
         wanted: Mapping[str, PatientCorrection],
         *,
         confirmed: bool,
-    ) -> None:
-        """Check that no restricted patient gets an unrestricted ID, and carry opt-outs over."""
+    ) -> tuple[PatientId, ...]:
+        """Check that no restricted patient gets an unrestricted ID, and carry opt-outs over.
+
+        Returns the patients whose objections end for a study, as it becomes another person's.
+        """
         archive = self._context.archive
         executor = self._context.executor
         restricted = await executor.read(self._restrictions.studies)
-        opted_out = (await self._opt_outs.coverage()).by_present_id if confirmed else ()
+        opted_out = (await self._opt_outs.coverage()).by_present_id
+        left = set[PatientId]()
         for match in rows:
             uid = study_uid_of(match)
             if uid in restricted or uid in opted_out:
@@ -496,12 +500,19 @@ class PatientCorrections(Component):
                 after = {**match.record, **{change.tag: change.used for change in changes}}
                 new_id = patient_id_in(after)
                 is_other = compare_records(match.record, after, Ids.LINKED).is_other
-                if new_id == patient_id_in(match.record) or is_other:
+                if new_id == patient_id_in(match.record):
                     continue
-                if uid in restricted:
+                freed = await self._restrictions.left_by(uid, new_id, patient_of(after))
+                opted_in = await self._opt_outs.left_by(uid, new_id, patient_of(after))
+                left |= freed | opted_in
+                if is_other:
+                    continue
+                if uid in restricted and not freed:
                     await self._restrictions.check_stays(restricted[uid], new_id)
-                if uid in opted_out and new_id.number and not await self._opt_outs.covering(new_id):
+                is_carried = confirmed and uid in opted_out and not opted_in
+                if is_carried and new_id.number and not await self._opt_outs.covering(new_id):
                     await self._opt_outs.add([new_id])
+        return tuple(sorted(left))
 
     async def _others_with_id(
         self, rows: Collection[Match], values: Mapping[int, str], *, local_only: bool

@@ -116,6 +116,8 @@ class PatientCorrectionView(Frozen):
     """If a new Patient ID keeps another clinic's issuer: the same ID with this clinic's."""
     kept_issuers: tuple[str, ...] = ()
     """With `own_alternative`: the issuers that the new Patient ID keeps."""
+    objections_left: tuple[PatientId, ...] = ()
+    """The patients whose restriction or opt-out ends for a study that becomes another person's."""
 
 
 class MoveView(Frozen):

@@ -1,14 +1,16 @@
 """`CoveredStudies`: the studies that the objections to one purpose cover (PROTOCOL 11.8).
 
 These are the patients' studies, and those with a note of this node, a predecessor or a former
-member, unless that was lifted here.
+member, unless that was lifted here or the study was corrected away to somebody else.
 """
 
 from collections.abc import Collection, Iterator, Mapping
+from math import inf
 from threading import Lock
 
 import msgspec
 
+from meshpacs.archive.index.patient_studies import PatientStudy
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
@@ -87,20 +89,44 @@ class CoveredStudies(Component):
 
     def _compute(self, now: ObjectionList) -> Coverage:
         patients = [entry.patient for entry in now.patients]
-        found = self._resolver.of(patients, self._is_released, have_objected=True)
+        found = self.of(patients)
         found.notes = list(self._noted())
+        found.corrected_away = set(self._corrected_away(found))
         lifted = now.lifted
         for noted in found.notes:
-            if noted.signed.note.by != self._context.node or noted.patient not in lifted:
+            is_lifted = noted.signed.note.by == self._context.node and noted.patient in lifted
+            if not is_lifted and noted not in found.corrected_away:
                 found.add_study(noted.study_uid, noted.patient)
         self._add_unclaimed(found)
         return found
+
+    def of(self, patients: Collection[PatientId]) -> Coverage:
+        """What the objections of these patients cover before any note. For worker threads."""
+        return self._resolver.of(patients, self._is_released, have_objected=True)
+
+    def _corrected_away(self, found: Coverage) -> Iterator[NotedStudy]:
+        """The notes whose studies are another person's by now.
+
+        Somebody who gets a Patient ID only after both the note and the correction is no witness.
+        Otherwise a stranger's mistyped ID would free the studies of a renumbered patient.
+        """
+        noted_s: dict[str, int] = {}
+        for noted in sorted(found.notes, key=lambda noted: noted.signed.note.at_s):
+            noted_s.setdefault(noted.study_uid, noted.signed.note.at_s)
+
+        def is_witness(bearer: PatientStudy, former: PatientStudy) -> bool:
+            latest_s = max(noted_s[former.study_uid], former.corrected_s)
+            return noted_s.get(bearer.study_uid, inf) <= latest_s
+
+        for noted in found.notes:
+            if self._resolver.is_corrected_away(noted.study_uid, noted.patient, found, is_witness):
+                yield noted
 
     def _add_unclaimed(self, found: Coverage) -> None:
         """Add the studies whose owners were lost with the index.
 
         One that turns out to be this clinic's is covered, even if it has lost its Patient ID by
-        a correction, or because a forgotten owner had corrected it.
+        a correction, or because a forgotten owner had corrected it; not if it was corrected away.
         """
         archive = self._context.archive
         node = self._context.node
@@ -111,6 +137,8 @@ class CoveredStudies(Component):
                 self._were_unclaimed[study.study_uid] = patients[0]
         for uid, patient in self._were_unclaimed.items():
             if not found.numbers(patient) or self._is_released(uid):
+                continue
+            if self._resolver.is_corrected_away(uid, patient, found):
                 continue
             if self._ownership.owns(uid):
                 found.add_study(uid, patient)

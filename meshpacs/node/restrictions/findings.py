@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from meshpacs.common.phrases import naming, phrase
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.erasure.findings import RECEIPTS, forwarding_findings, laboratory_findings
 from meshpacs.node.restrictions.views import ConsentView, RestrictionView
 
@@ -36,12 +37,13 @@ def restriction_findings(view: RestrictionView) -> Iterator[str]:
     absent = "Not in this archive, and restricted wherever a copy turns up: {names}."
     yield from naming(absent, view.absent_studies)
     for moved in view.moved:
+        names = "; ".join(filter(None, map(person_name, moved.patient_names)))
         yield phrase(
             "The study {uid} has the Patient ID {id} now. If that is another person: `meshpacs "
             "restrict {id} --off`."
             if moved.patient
             else "The study {uid} has no Patient ID now.",
-            uid=moved.study_uid,
+            uid=f"{moved.study_uid} ({names})" if names else moved.study_uid,
             id=moved.patient,
         )
     yield from naming(

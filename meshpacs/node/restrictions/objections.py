@@ -34,6 +34,7 @@ from meshpacs.node.restrictions.table import (
     Purpose,
 )
 from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.query.same_person import Demographics
 
 POLL_S = 10.0
 """Seconds between two checks for studies that need a note. They are withheld even without one."""
@@ -117,6 +118,30 @@ class Objections(Component):
         patient_id = self.resolver.with_issuer(patient_id, self._context.node)
         patients = (await self.coverage()).covering(patient_id)
         return [entry for entry in self.entries() if entry.patient in patients] if patients else []
+
+    async def preview(self, patient: PatientId) -> Collection[str]:
+        """The studies here that an objection of this patient would cover."""
+        return (await self._context.executor.read(self._studies.of, [patient])).studies.keys()
+
+    async def left_by(
+        self, study_uid: str, new_id: PatientId, corrected: Demographics
+    ) -> set[PatientId]:
+        """The objections that a study leaves if it is corrected to this ID and patient."""
+        coverage = await self.coverage()
+
+        def is_left(patient: PatientId) -> bool:
+            bearers = coverage.bearers.get(patient, [])
+            history = [
+                study
+                for study in (*bearers, *coverage.former.get(study_uid, ()))
+                if study.study_uid == study_uid and patient in coverage.covering(study.patient)
+            ]
+            return bool(history) and all(
+                self.resolver.is_another_person([corrected], former, bearers) for former in history
+            )
+
+        covering = set(coverage.patients.get(study_uid, ())).difference(coverage.covering(new_id))
+        return set(filter(is_left, covering))
 
     # ------------------------------------------------------------ changes
 
@@ -211,7 +236,8 @@ class Objections(Component):
         1. The table takes over what the notes say, as it may be from an older backup.
         2. Missing notes are signed, also for studies that another patient's objection covers.
         3. The notes of lifted patients are ended, but only while this node has all notes, or if a
-           user is `lifting` that patient right now.
+           user is `lifting` that patient right now. So are those of studies that were corrected
+           away, as `RELEASED`.
 
         Each step follows from the table and the notes, so a later call completes a crashed one.
         """
@@ -238,6 +264,8 @@ class Objections(Component):
             for noted in own
             if noted.patient in lifted and (is_current or noted.patient == lifting)
         ]
+        released = coverage.corrected_away if is_current else set()
+        over += released.difference(over)
         wanted = await self._studies_to_note(coverage, ending=over)
         await self._sign(wanted, coverage)
         # After a restore these studies already have notes, but replication does not know it.
@@ -248,8 +276,9 @@ class Objections(Component):
         if over:
             # First, or a crash after ending the notes would leave replication uninformed.
             await self._note_changed([noted.study_uid for noted in over])
-            for own_note in over:
-                await store.write(Act.END, own_note.signed.digest)
+            for ended in over:
+                reason = RELEASED if ended in released else ""
+                await store.write(Act.END, ended.signed.digest, reason=reason)
             log.info("restrictions_ended", purpose=self.PURPOSE.value, studies=len(over))
             self._studies.refresh({})
             self._exchange.contact()
@@ -288,6 +317,7 @@ class Objections(Component):
             noted.study_uid
             for noted in coverage.notes
             if noted.signed.note.by == self._context.node and noted.patient not in lifted
+            if noted not in coverage.corrected_away
         }
         signed -= await self._outdated(signed)
         if not (added := [uid for uid in studies if uid not in signed]):

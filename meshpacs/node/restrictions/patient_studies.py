@@ -1,9 +1,10 @@
 """`PatientStudies`: the one answer to "which studies are this patient's?".
 
-A study is a patient's if its Patient ID is the patient's or linked to it, if it had such an ID
-before a correction, or if it has none and staff have confirmed the patient. All Issuers of Patient
-ID that this clinic has ever had count as one. For an objection, so do those of its practice
-software: some modalities copy them from the worklist, and others drop them.
+A study is a patient's if its Patient ID is the patient's or linked to it, or if it has none and
+staff have confirmed the patient. So is one that had such an ID before a correction, unless it was
+*corrected away* to somebody else. All Issuers of Patient ID that this clinic has ever had count as
+one. For an objection, so do those of its practice software: some modalities copy them from the
+worklist, and others drop them.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -20,12 +21,15 @@ from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import is_default_issuer
+from meshpacs.node.decisions.identity_notes import IdentityNotes
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import PatientLink
 from meshpacs.node.restrictions.table import ISSUERS, PRACTICE_ISSUERS, DecisionTable
 from meshpacs.node.signed_notes.store import NoteStore
+from meshpacs.query.mixed_studies import patient_of
+from meshpacs.query.same_person import Demographics, Ids, compare
 
 
 class NotedStudy(Frozen):
@@ -46,12 +50,18 @@ class Coverage(Mutable):
     studies: dict[str, PatientId] = field(default_factory=dict)
     """By study: the first given patient that covers it."""
     by_present_id: set[str] = field(default_factory=set)
+    bearers: dict[PatientId, list[PatientStudy]] = field(default_factory=dict)
+    """By given patient: this clinic's studies that have one of the patient's IDs now."""
+    former: dict[str, list[PatientStudy]] = field(default_factory=dict)
+    """By study: the patients with these IDs that it had before a correction."""
     foreign: dict[str, list[PatientId]] = field(default_factory=dict)
     """Like `patients`, for the studies in this archive that only other clinics own."""
     unclaimed: set[str] = field(default_factory=set)
     """Studies with these IDs whose owners were lost with the index. They may be this clinic's."""
     notes: list[NotedStudy] = field(default_factory=list)
     """The open notes, including this node's notes that are still to be ended."""
+    corrected_away: set[NotedStudy] = field(default_factory=set)
+    """The `notes` whose studies are another person's by now. They cover nothing."""
 
     def covering(self, patient_id: PatientId) -> list[PatientId]:
         """The given patients that cover a study with this Patient ID."""
@@ -113,6 +123,7 @@ class PatientStudies(Component):
     _store: NoteStore
     _ownership: Ownership
     _links: PatientLinks
+    _identities: IdentityNotes
 
     def ownership_state(self) -> object:
         """A value that changes when other studies or Patient IDs become this clinic's."""
@@ -226,7 +237,7 @@ class PatientStudies(Component):
     ) -> Coverage:
         """The studies of these patients. A Patient ID without an issuer stands for any.
 
-        The former Patient IDs of a study do not count if it `is_released`.
+        A study's former Patient IDs do not count if it `is_released`, or was corrected away.
         """
         found = Coverage()
 
@@ -254,8 +265,111 @@ class PatientStudies(Component):
                     linked = PatientStudy(uid, linked_id, former=False, received=False, origins=())
                     studies.append((linked, self._ownership.owns(uid)))
         studies += self._studies(found.ids.keys() - numbers, as_shown=have_objected)
-        _add_covered(found, studies, is_released)
+        self._add_covered(found, studies, is_released)
         return found
+
+    def _add_covered(
+        self,
+        found: Coverage,
+        studies: Collection[tuple[PatientStudy, bool]],
+        is_released: Callable[[str], bool],
+    ) -> None:
+        """Add the studies that the found IDs cover. Each comes with whether this clinic owns it."""
+        # Present IDs come first: a study is noted for the first patient that covers it, and the
+        # bearers of an ID decide about the studies that had it.
+        for study, is_own in sorted(studies, key=lambda pair: pair[0].former):
+            uid = study.study_uid
+            if study.former:
+                if is_released(uid):
+                    continue
+                found.former.setdefault(uid, []).append(study)
+            for patient in found.covering(study.patient):
+                if study.former and self.is_another_person(
+                    self._present_patients(uid), study, found.bearers.get(patient, ())
+                ):
+                    continue
+                if not is_own:
+                    found.foreign.setdefault(uid, []).append(patient)
+                    continue
+                found.add_study(uid, patient)
+                if not study.former:
+                    found.by_present_id.add(uid)
+                    found.bearers.setdefault(patient, []).append(study)
+
+    # ------------------------------------------------------------ studies that were corrected
+
+    def is_another_person(
+        self,
+        present: Collection[Demographics],
+        former: PatientStudy,
+        bearers: Collection[PatientStudy],
+        is_witness: Callable[[PatientStudy, PatientStudy], bool] = lambda _bearer, _former: True,
+    ) -> bool:
+        """Whether a study's `present` patients are not the one whom its `former` ID means.
+
+        In doubt they are. The ID means its `bearers`: somebody who got it by a typing error is the
+        same person before and after the correction. Unless a bearer `is_witness` and has that very
+        ID, it also means the study's patient before the correction.
+        """
+        patient_id = former.patient
+        ids = {patient_id, *self.spellings(patient_id), *self._practice_spellings(patient_id)}
+        meant = [
+            bearer
+            for bearer in bearers
+            if bearer.described and bearer.study_uid != former.study_uid
+        ]
+        if not any(bearer.patient in ids and is_witness(bearer, former) for bearer in meant):
+            meant.append(former)
+        return bool(present) and all(
+            described is not None and compare(patient, described, Ids.LINKED).is_other
+            for patient, described in product(present, {study.described for study in meant})
+        )
+
+    def is_corrected_away(
+        self,
+        study_uid: str,
+        patient: PatientId,
+        found: Coverage,
+        is_witness: Callable[[PatientStudy, PatientStudy], bool] = lambda _bearer, _former: True,
+    ) -> bool:
+        """Whether a study has had one of a given patient's IDs, and is another person's now.
+
+        `found` is from `of`. This also looks at IDs that only a correction had given to the study.
+        """
+        bearers = found.bearers.get(patient, ())
+        if patient in found.patients.get(study_uid, ()):
+            return False
+        if not (present := self._present_patients(study_uid)):
+            return False
+        history = [
+            former
+            for former in (*found.former.get(study_uid, ()), *self._once_corrected_to(study_uid))
+            if patient in found.covering(former.patient)
+        ]
+        return bool(history) and all(
+            self.is_another_person(present, former, bearers, is_witness) for former in history
+        )
+
+    def _present_patients(self, study_uid: str) -> list[Demographics]:
+        """The patients of a study; none if it is not in this archive."""
+        study = self._context.archive.study_patients([study_uid]).get(study_uid)
+        return list(map(patient_of, study.records if study else ()))
+
+    def _once_corrected_to(self, study_uid: str) -> Iterator[PatientStudy]:
+        """The patients that this clinic's corrections have given to a study, even undone ones."""
+        for note in self._identities.corrections(study_uid):
+            if note.signer is None or self._ownership.is_ours(note.signer):
+                patient = note.corrected
+                yield PatientStudy(
+                    study_uid,
+                    self.with_issuer(patient.patient_id, note.signer or self._context.node),
+                    former=True,
+                    received=False,
+                    origins=(),
+                    described=Demographics(patient.patient_name, patient.birth_date),
+                )
+
+    # ------------------------------------------------------------ links and owners
 
     def _linked_ids(self, patient_id: PatientId) -> list[PatientId]:
         """The IDs of a person, and of those who have had this ID while they were unidentified."""
@@ -306,22 +420,3 @@ class PatientStudies(Component):
             yield from (
                 (replace(study, patient=patient_id), bool(own)) for patient_id in sorted(ids)
             )
-
-
-def _add_covered(
-    found: Coverage,
-    studies: Collection[tuple[PatientStudy, bool]],
-    is_released: Callable[[str], bool],
-) -> None:
-    """Add the studies that the found IDs cover. Each comes with whether this clinic owns it."""
-    # Present IDs come first, because a study is noted for the first patient that covers it.
-    for study, is_own in sorted(studies, key=lambda pair: pair[0].former):
-        if study.former and is_released(study.study_uid):
-            continue
-        for patient in found.covering(study.patient):
-            if not is_own:
-                found.foreign.setdefault(study.study_uid, []).append(patient)
-                continue
-            found.add_study(study.study_uid, patient)
-            if not study.former:
-                found.by_present_id.add(study.study_uid)

@@ -118,7 +118,10 @@ class RestrictionReports(Component):
             absent=len(absent),
             absent_studies=absent,
             foreign_owners=self._names(foreign - {self._context.node}),
-            moved=tuple(MovedStudy(uid, str(patient_of(archive, uid) or "")) for uid in moved),
+            moved=tuple(
+                MovedStudy(uid, str(patient_of(archive, uid) or ""), archive.patient_names([uid]))
+                for uid in moved
+            ),
             other_owners=self._names(owners - former),
             former_owners=self._names(former),
             restricting_owners=self._names({n for uid in studies for n in self._keeping(uid)}),

@@ -12,6 +12,7 @@ class MovedStudy(Frozen):
     study_uid: str
     patient: str
     """The present Patient ID."""
+    patient_names: tuple[str, ...] = ()
 
 
 class RestrictionView(Frozen):

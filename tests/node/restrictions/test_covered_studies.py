@@ -114,7 +114,7 @@ async def test_a_former_id_restricts_until_the_new_one_is_lifted_also_after_a_re
         view = await nord.service.restrictions.restrict("7")
         assert (view.studies, view.moved) == (
             2,
-            (MovedStudy(FIRST, f"07^^^{nord.service.patients.own_issuer}"),),
+            (MovedStudy(FIRST, f"07^^^{nord.service.patients.own_issuer}", ("Roe^Jane",)),),
         )
         assert not (await sued.find()).matches
         await save(nord, tmp_path / "backup")

@@ -195,11 +195,7 @@ async def test_a_restricted_patient_gets_only_a_restricted_number(tmp_path):
             await correct(STUDY, "", None, confirmed=True)
         another = typed_values("Maier, Karl", "8", "1950-01-01", None)
         await correct(STUDY, "", another, confirmed=True)
-        assert STUDY in restrictions.studies(), "only `restrict --off` ends a restriction"
-        await correct(
-            STUDY, "", typed_values("Meier, Karl", "8", "1950-01-01", None), confirmed=True
-        )
-        assert (await restrictions.lift("8")).studies == 1
+        await restrictions.catch_up()
         assert not restrictions.studies()
 
 

@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from meshpacs.node.corrections.patient_corrections import typed_values
 from tests.dataset.small_files import instance
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
@@ -57,6 +58,17 @@ async def test_a_patient_is_restricted_only_by_this_clinics_patient_id(browser):
         assert "One study, restricted by eva" in page
     lifted = await browser.post("/privacy/restrict", {"patient": value(page, "patient"), "off": ""})
     assert "can find one study again" in text(lifted)
+
+
+async def test_studies_under_other_ids_are_named_before_a_patient_is_restricted(browser, tmp_path):
+    assert "corrected Patient ID" not in text(await browser.get("/privacy/patient/1.1"))
+    await browser.north.take_in(tmp_path / "more", {"3": image("1.3")})
+    renumbered = typed_values(None, "04711", None, None)
+    await browser.node.patient_corrections.correct("1.3", "", renumbered, confirmed=True)
+    page = text(await browser.get("/privacy/patient/1.1"))
+    assert (
+        len(re.findall(r"corrected Patient ID:</p>\s*<ul>.*?Muster.*?04711", page, re.DOTALL)) == 2
+    )
 
 
 @pytest.mark.expensive

@@ -8,8 +8,16 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text, stripped_text, tag_of
+from meshpacs.dataset.attributes import (
+    STUDY_INSTANCE_UID,
+    Level,
+    Record,
+    first_text,
+    stripped_text,
+    tag_of,
+)
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.corrections.findings import move_findings
 from meshpacs.node.corrections.moves import new_study_for
@@ -17,6 +25,7 @@ from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.erasure.views import EraseView
 from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.restrictions.objections import Objections
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.parser import parse_query
@@ -94,6 +103,8 @@ class PrivacyViews(Views):
         return self._writer.page(
             request,
             "privacy_patient.html",
+            also_restricted=await self._under_other_ids(node.restrictions, own),
+            also_opted_out=await self._under_other_ids(node.opt_outs, own),
             uid=uid,
             study=studies.get(uid),
             studies=sorted(studies.items(), key=lambda item: item[1]["StudyDate"], reverse=True),
@@ -101,6 +112,19 @@ class PrivacyViews(Views):
             restrictions=restrictions,
             opt_outs=await node.collections.status.opt_outs(person.numbers),
         )
+
+    async def _under_other_ids(
+        self, objections: Objections, patient_id: PatientId | None
+    ) -> list[dict[str, str]]:
+        """The studies with a linked or corrected ID that a patient's objection would cover."""
+        if patient_id is None:
+            return []
+        archive = self._node.context.archive
+        uids = await objections.preview(patient_id)
+        studies = await self._node.context.executor.read(archive.study_patients, list(uids))
+        records = (record for study in studies.values() for record in study.records)
+        described = (_description(record) for record in records)
+        return [study for study in described if study["PatientID"].strip() != patient_id.number]
 
     @post("/privacy/restrict", UserRole.ADMINISTRATOR)
     async def restrict(self, request: Request) -> Response:
@@ -260,12 +284,12 @@ class PrivacyViews(Views):
         with suppress(MeshError):
             query = replace(parse_query(keys, Level.STUDY), named=())
             matches = (await self._node.finder.find_quickly(query)).matches
-        described = {}
-        for match in matches:
-            values = {keyword: first_text(match.record, tag_of(keyword)) for keyword in DESCRIBED}
-            values["PatientName"] = person_name(values["PatientName"])
-            described[first_text(match.record, tag_of("StudyInstanceUID"))] = values
-        return described
+        return {study_uid_of(match): _description(match.record) for match in matches}
+
+
+def _description(record: Record) -> dict[str, str]:
+    values = {keyword: first_text(record, tag_of(keyword)) for keyword in DESCRIBED}
+    return values | {"PatientName": person_name(values["PatientName"])}
 
 
 def _study_in(request: Request) -> str:
