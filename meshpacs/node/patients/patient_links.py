@@ -11,12 +11,14 @@ from meshpacs.common.ids import Micros
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_IDS_OF_PERSON, MAX_PATIENT_LINKS
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.patients.person import (
     Known,
     Person,
+    describe_person,
     is_meant,
     is_named_by,
     is_unidentified,
@@ -86,7 +88,11 @@ class _Graph:
         return _Document(tuple(self.links.all), tuple(self.rejections.all))
 
     def links_of(
-        self, patient: StudyPatient, *, only_certain: bool = False
+        self,
+        patient: StudyPatient,
+        *,
+        only_certain: bool = False,
+        without: Collection[PatientLink] = (),
     ) -> list[tuple[PatientLink, Known]]:
         rejections = self.rejections_of(patient)
 
@@ -100,7 +106,7 @@ class _Graph:
         for current in reached:
             for link, near, other in self.links.about(current):
                 is_doubted = only_certain and (link.is_temporary or may_be_twins(current, near))
-                if is_doubted or not link.leads_from(near):
+                if is_doubted or link in without or not link.leads_from(near):
                     continue
                 if link not in found and not is_rejected(near) and not is_rejected(other):
                     found[link] = other
@@ -167,6 +173,9 @@ class _Graph:
             )
         if same:
             self._check_size(one, other, former)
+            self._check_not_rejected(one, other, former)
+        elif same is not None:
+            self._check_not_linked(one, other, former)
         for decisions, decision in product(both, former):
             decisions.discard(decision)
         if same is not None:
@@ -183,6 +192,38 @@ class _Graph:
         latest = (next(reversed(decisions.all)) for decisions in both if decisions.all)
         last_us = max((decision.at_us for decision in latest), default=0)
         return max(wall_us(), last_us + 1)
+
+    def _check_not_rejected(
+        self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]
+    ) -> None:
+        """Refuse a link that joins two patients whom a further decision keeps apart."""
+        ours, theirs = (
+            [patient, *(end for _, end in self.links_of(patient, only_certain=True))]
+            for patient in (one, other)
+        )
+        for patient in ours:
+            for rejection, near, far in self.rejections_of(patient):
+                if rejection not in former and any(_is_meant(end, far, near) for end in theirs):
+                    raise LocalFault(
+                        "This would make one person of {one} and {other}, but staff have decided "
+                        "that they are different patients.",
+                        "If that was wrong, undo it first: on the page of either patient, or with "
+                        "`meshpacs patient reject --undo`.",
+                    ).format(one=_describe(near), other=_describe(far))
+
+    def _check_not_linked(
+        self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]
+    ) -> None:
+        """Refuse to reject the match of two patients who stay linked through a third."""
+        for link, end in self.links_of(one, only_certain=True, without=former):
+            if _is_meant(end, other, one):
+                first, second = link.patients or (link.first, link.second)
+                raise LocalFault(
+                    "These patients are linked through another Patient ID: staff have decided that "
+                    "{one} and {other} are one person.",
+                    "Undo the wrong link first: on the patient's page, or with `meshpacs patient "
+                    "unlink`.",
+                ).format(one=_describe(first), other=_describe(second))
 
     def _check_size(self, one: StudyPatient, other: StudyPatient, former: set[PatientLink]) -> None:
         links = {link for patient in (one, other) for link, _ in self.links_of(patient)} - former
@@ -365,7 +406,8 @@ class PatientLinks:
         """Link two patients or reject their match. With `same=None`, withdraw the decision.
 
         Raises:
-            LocalFault: there would be too many decisions.
+            LocalFault: there would be too many decisions, or this contradicts one about a linked
+                patient.
         """
         graph = _Graph(self._file.now)
         graph.decide(one, other, by, same=same, is_merge=is_merge, study_uids=study_uids)
@@ -467,6 +509,22 @@ class PatientLinks:
         links = tuple(_without_names(link) if link in decisions else link for link in self.all())
         rejected = tuple(rejection for rejection in self.rejected() if rejection not in decisions)
         self._write(_Document(links, rejected))
+
+
+def _is_meant(end: Known, meant: StudyPatient, instead_of: StudyPatient) -> bool:
+    """Like `is_meant`, for the end of a link, which may have lost its names or never had any."""
+    if isinstance(end, StudyPatient) and (end.patient_name or end.birth_date or not end.number):
+        return is_meant(end, meant, instead_of)
+    return PatientId(end.number, end.issuer) == meant.patient_id != instead_of.patient_id
+
+
+def _describe(patient: Known) -> str:
+    if isinstance(patient, PatientId):
+        return str(patient)
+    person = describe_person(patient)
+    if not patient.number:
+        return person
+    return phrase("{person} ({id})", person=person, id=patient.patient_id)
 
 
 def _without_names(link: PatientLink) -> PatientLink:

@@ -13,7 +13,7 @@ from meshpacs.common.limits import MAX_IDS_OF_PERSON
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
-from meshpacs.node.patients.patient_links import PatientLinks
+from meshpacs.node.patients.patient_links import NewDecision, PatientLinks
 from meshpacs.node.patients.patients import KNOWN_S, Patients, parse_patient_id
 from meshpacs.node.patients.person import Person, patient_in
 from meshpacs.node.patients.views import StudyPatient
@@ -125,6 +125,43 @@ def test_a_rejection_parts_patients_that_the_data_makes_one_and_keeps_their_link
     assert not links.person(there).has(namesake)
     links.decide(other, one, "eva", same=None)
     assert links.person(namesake).has(anna)
+
+
+def namesakes(*issuers):
+    return [patient_in(study("1.1", f"{each}-7", each, **ANNA).record) for each in issuers]
+
+
+@pytest.mark.parametrize("is_reversed", [False, True])
+def test_no_link_joins_patients_whose_linked_ids_are_different_people(tmp_path, is_reversed):
+    north, west, south, east = namesakes("N", "W", "S", "E")
+    links = PatientLinks(tmp_path / "patients.json")
+    links.decide(north, west, "eva", same=True)
+    links.decide(south, east, "eva", same=True)
+    links.decide(north, south, "eva", same=False)
+    before = links.all(), links.rejected()
+    for pair in ((west, south), (west, east), (north, east)):
+        one, other = pair[::-1] if is_reversed else pair
+        with pytest.raises(LocalFault, match=r"different patients") as raised:
+            links.decide(one, other, "eva", same=True)
+        assert all(each in raised.value.what for each in ("N-7^^^N", "S-7^^^S"))
+        assert isinstance(links.add_new([NewDecision(one, other, "eva", same=True)])[0], LocalFault)
+    assert (links.all(), links.rejected()) == before
+    links.decide(north, south, "eva", same=None)
+    links.decide(west, south, "eva", same=True)
+    assert len(links.linked_ids(north.patient_id)) == 4
+
+
+def test_no_match_is_rejected_while_a_third_patient_links_the_two(tmp_path):
+    north, west, south = namesakes("N", "W", "S")
+    links = PatientLinks(tmp_path / "patients.json")
+    links.decide(north, west, "eva", same=True)
+    links.decide(west, south, "eva", same=True)
+    with pytest.raises(LocalFault, match=r"W-7.*S-7.* are one person"):
+        links.decide(north, south, "eva", same=False)
+    assert not links.rejected()
+    for one in (west, north):  # a decision about the same two patients replaces their link
+        links.decide(one, south, "eva", same=False)
+    assert (len(links.all()), len(links.rejected())) == (1, 2)
 
 
 def test_a_link_makes_a_twins_study_only_a_possible_prior_until_staff_confirm_it(tmp_path):
