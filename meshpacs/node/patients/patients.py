@@ -190,11 +190,14 @@ class Patients(Component):
             if may_be(other.patient_id, own.patient_id) and not compare(own, other).is_other
         ]
 
-    async def check_unused(self, patient: StudyPatient, accession: str) -> None:
+    async def check_unused(
+        self, patient: StudyPatient, accession: str = "", *, in_worklist: bool = False
+    ) -> None:
         """Check that this clinic has not given the Patient ID or accession number to somebody else.
 
         Raises:
-            InUse: this archive has one of them only for other people.
+            InUse: this archive has one of them only for other people; or, `in_worklist`, the
+                worklist has the Patient ID only for other people.
         """
         own = replace(patient, issuer=self.own_issuer)
         for tag, value, what in (
@@ -207,6 +210,16 @@ class Patients(Component):
                 known = [other for other in known if other.issuer == own.issuer]
                 if known and not any(compare(own, other).is_id_confirmed for other in known):
                     raise InUse(what, "Check it, and the name and birth date.")
+        entries = await self.scheduled() if in_worklist and own.number else ()
+        scheduled = (patient_in(entry.record) for entry in entries)
+        reasons = [
+            compare(own, other, Ids.LINKED) for other in scheduled if other.number == own.number
+        ]
+        if reasons and not any(reason.is_id_confirmed for reason in reasons):
+            raise InUse(
+                "Another patient in the worklist has this Patient ID.",
+                "Check it, and the name and birth date.",
+            )
 
     async def person_of(self, study_uid: str) -> Person:
         """The patient of a study.
@@ -543,6 +556,30 @@ class Patients(Component):
                 _described(pairs[0][0]), _described(pairs[0][1]), by, same=True, study_uids=uids
             )
         return LinkView(pairs[0], linked=confirmed)
+
+    async def link_arriving(self, known: PatientId, arriving: StudyPatient, by: str) -> None:
+        """Link a patient whose images are not stored yet with a known one of a similar name.
+
+        So the known patient's restriction, opt-out and consent apply from the first image on.
+
+        Raises:
+            LocalFault: no study has the known ID, none of its patients or several may be meant, or
+                the link contradicts another decision.
+        """
+        studies = await self._with_exact_id(known)
+        meant = list(map(_described, _patients(studies, self.links)))
+        if len(meant) > 1:
+            meant = [one for one in meant if compare(one, arriving, Ids.LINKED).is_consistent]
+        if len(meant) != 1:
+            raise LocalFault(
+                "Several patients have one of these Patient IDs.",
+                "Name a study of each: `meshpacs patient confirm STUDY_UID OTHER_UID`.",
+            )
+        if not self.links.between(meant[0], arriving):
+            uids = (
+                study_uid_of(match) for match in studies if patient_in(match.record) == meant[0]
+            )
+            await self.keep_decision(meant[0], arriving, by, same=True, study_uids=(next(uids),))
 
     async def match(self, study_uid: str, other_uid: str) -> MatchView:
         """Whether two studies are of one person. One UID twice means that study's two patients.

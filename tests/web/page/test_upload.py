@@ -2,11 +2,16 @@
 
 import io
 import re
+from unittest.mock import AsyncMock
 
 import pydicom
 import pytest
 
+from meshpacs.node.outgoing.gate import OtherMember
 from meshpacs.node.patients.patients import parse_patient_id
+from meshpacs.node.patients.person import record_of
+from meshpacs.query.merge import Match
+from meshpacs.query.same_person import Demographics
 from meshpacs.web.users import UserRole
 from tests.archive.file_import.test_importer import directory
 from tests.mesh.fetching.fetch_nodes import instance
@@ -15,6 +20,8 @@ from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
 HERE = "1.2.826.0.1.1"
+
+KARL = {"PatientName": "Fremd^Karl", "PatientBirthDate": "19500101"}
 
 
 def _of_patient(file, number):
@@ -57,7 +64,9 @@ async def test_a_foreign_number_keeps_its_issuer_and_can_be_linked(browser):
         "/upload/answer", form | {"issuer": "NORD"}, accept="application/json"
     )
     assert refused.status == 400
-    answer = (await browser.post("/upload/answer", form | {"same": "7^^^NORD"})).json["answer"]
+    answered = (await browser.post("/upload/answer", form | {"same": "7^^^NORD"})).json
+    assert "9 at Klinik Sued" in answered["linked"]
+    answer = answered["answer"]
     stored = await _upload(browser, file, answer)
     assert (stored.json["result"], stored.json["study"]) == ("stored", "1.2.826.0.1.2")
     assert stored.json["title"].startswith("Muster, Anna")
@@ -65,11 +74,49 @@ async def test_a_foreign_number_keeps_its_issuer_and_can_be_linked(browser):
     other = _of_patient(instance(2, study="1.2.826.0.1.2"), b"8 ")
     assert "ask" in (await _upload(browser, other, answer)).json
 
-    linked = await browser.post("/upload/link", {"answer": answer})
-    assert "9 at Klinik Sued" in linked.json["words"]
     patients = browser.node.patients
     numbers = patients.links.linked_ids(parse_patient_id("7^^^NORD"))[1:]
     assert [str(number) for number in numbers] == ["9^^^Klinik Sued"]
+
+
+async def test_a_restriction_and_an_opt_out_cover_an_upload_from_its_first_file_on(browser):
+    node, study = browser.node, "1.2.826.0.1.2"
+    for objections in (node.restrictions, node.opt_outs):
+        await objections.add([parse_patient_id("7")])
+    file = changed(instance(1, study=study), PatientID="9")
+    form = {"patient": _kept(await _upload(browser, file)), "whose": "other", "issuer": "West"}
+    for _ in range(2):  # as after an upload that has broken off
+        answered = await browser.post("/upload/answer", form | {"same": "7^^^NORD"})
+    assert len(node.patients.links.all()) == 1
+    await _upload(browser, file, answered.json["answer"])
+    assert study in await node.gate.withheld(OtherMember(bytes(32)))
+    assert study in node.opt_outs.studies()
+
+
+@pytest.mark.parametrize("issuer", ["", "NORD"])
+async def test_an_id_that_is_another_persons_here_is_stored_only_after_a_warning(browser, issuer):
+    file = changed(instance(1, study="1.2.826.0.1.2"), IssuerOfPatientID=issuer, **KARL)
+    asked = await _upload(browser, file)
+    assert "Another patient in the archive has this Patient ID." in asked.json["ask"]
+    form = {"patient": _kept(asked), "whose": "ours"}
+    refused = await browser.post("/upload/answer", form, accept="application/json")
+    assert (refused.status, "Another patient" in refused.json["what"]) == (400, True)
+    answer = (await browser.post("/upload/answer", form | {"anyway": "on"})).json["answer"]
+    assert (await _upload(browser, file, answer)).json["result"] == "stored"
+
+
+async def test_an_id_that_only_a_scheduled_patient_has_is_hers(browser):
+    entry = Match(record_of(Demographics("Muster^Berta", "19800101", "8")), ())
+    browser.node.patients.scheduled = AsyncMock(return_value=[entry])
+    file = changed(instance(1, study="1.2.826.0.1.2"), PatientID="8", **KARL)
+    assert "Another patient in the worklist" in (await _upload(browser, file)).json["ask"]
+    hers = changed(file, PatientName="Muster^Berta", PatientBirthDate="19800101")
+    assert "Another patient" not in (await _upload(browser, hers)).json["ask"]
+
+
+async def test_our_patients_files_with_our_issuer_need_no_question(browser):
+    file = changed(instance(1, study="1.2.826.0.1.2"), IssuerOfPatientID="NORD")
+    assert (await _upload(browser, file)).json["result"] == "stored"
 
 
 async def test_a_member_s_name_means_the_issuer_of_its_numbers(browser):
@@ -79,7 +126,7 @@ async def test_a_member_s_name_means_the_issuer_of_its_numbers(browser):
     form = {"patient": _kept(await _upload(browser, file)), "whose": "other"}
     form |= {"issuer": "klinik süd", "same": "9^^^SUED"}
     answer = (await browser.post("/upload/answer", form)).json
-    assert not answer["link"]  # it is one number
+    assert "linked" not in answer  # it is one number
     assert (await _upload(browser, file, answer["answer"])).json["result"] == "stored"
     (found,) = await browser.node.patients.patients_with(parse_patient_id("9^^^SUED"))
     assert found.studies == 1

@@ -84,7 +84,7 @@ async function upload(files) {
   uploading = true;
   drop.inert = true;
   problems.replaceChildren();
-  const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], links: [], studies: new Map(), stored: 0, unchanged: 0, conflict: 0, refused: 0, skipped: 0 };
+  const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], studies: new Map(), stored: 0, unchanged: 0, conflict: 0, refused: 0, skipped: 0 };
   try {
     const all = [];
     for (const [name, open] of files) {
@@ -101,7 +101,6 @@ async function upload(files) {
       }
     };
     await Promise.all(Array.from({ length: AT_ONCE }, sendNext));
-    for (const answer of sent.links) note((await post("link", new URLSearchParams({ answer }))).words, "good");
   } catch (error) {
     sent.cancelled = true;
     if (error.message) note(error.message, "bad");
@@ -148,9 +147,9 @@ async function sendFile(name, open, sent) {
 function answered(reply, known, sent) {
   sent.question = sent.question.then(async () => {
     if (sent.answers.length > known) return;
-    const { answer, link } = reply.ask ? await ask(reply.ask) : reply;
+    const { answer, linked } = reply.ask ? await ask(reply.ask) : reply;
     sent.answers.push(answer);
-    if (link) sent.links.push(answer);
+    if (linked) note(linked, "good");
   });
   return sent.question;
 }
