@@ -209,6 +209,17 @@ def test_opening_a_prior_keeps_slice_and_window_and_warns_of_another_patient(sho
     expect(part(page, "place")).to_have_text(["Image 9 of 9"])
 
 
+def test_only_an_earlier_study_of_the_same_patient_has_the_badge_prior(show, tmp_path):
+    study = Study(tmp_path)
+    prior = Study(tmp_path, study.patient, StudyDate="20200101")
+    namesake = Study(tmp_path, study.patient, StudyDate="20190101", PatientID="other")
+    for each in (study, prior, namesake):
+        each.stack("CT", range(2))
+    page = show(study)
+    page.goto(f"{page.url}?with={prior.uid}&with={namesake.uid}")
+    expect(part(page, "prior")).to_have_text(["", "Prior", "Comparison", ""])
+
+
 @pytest.mark.release
 def test_a_report_says_its_state_and_signer_and_that_a_late_one_replaces_it(
     show, clinics, tmp_path

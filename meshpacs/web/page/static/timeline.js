@@ -23,11 +23,13 @@ async function load(focused, headers = {}) {
       throw new Error(`${what} ${mend}`);
     }
     timeline.innerHTML = text;
+    viewer.setSamePatient(timeline.querySelector("[data-same]").dataset.same.split(" "));
   } catch (error) {
     if (turn !== loads) return;
     showChecking();
     timeline.querySelector("[role=status]").textContent = error.message;
     // Two studies are of two people unless the node says that they are not.
+    viewer.setSamePatient([]);
     return timeline.querySelector("[role=alert]").toggleAttribute("hidden", !priors().length);
   }
   for (const card of timeline.querySelectorAll("[data-uid]")) {
@@ -85,6 +87,7 @@ new ResizeObserver(() => requestAnimationFrame(() => fold(timeline))).observe(ti
 const loadInBackground = () => load(document.activeElement?.dataset.uid, { "X-Background": "1" });
 for (const name of ["revision-changed", "series-changed"]) viewer.view.addEventListener(name, loadInBackground);
 viewer.view.addEventListener("study-changed", () => {
+  viewer.setSamePatient([]);
   showChecking();
   loadInBackground();
 });

@@ -77,8 +77,12 @@ export class Labels {
     const others = [[person.number], titleAndDay(series.study.contents)].filter(([start]) => start);
     const lines = [first, ...others.map((content) => isolated("span", ...content))];
     this.#part("who").replaceChildren(...lines);
-    this.#set("prior", series.study.label);
+    this.showBadge(series);
     this.#set("where", this.#origin(series));
+  }
+
+  showBadge(series) {
+    this.#set("prior", series?.study.contents ? series.study.label : "");
   }
 
   /** The owners of a series, if they are known. A clinic that only holds a copy is never named. */

@@ -351,6 +351,11 @@ export class Picture {
     this.onChange("mode");
   }
 
+  /** Say again whether the study is a prior. */
+  showBadge() {
+    this.#labels.showBadge(this.series);
+  }
+
   /** Draw the image again, as its look has changed. */
   refresh() {
     if (this.#drawn) this.#render();

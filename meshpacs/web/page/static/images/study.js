@@ -51,12 +51,12 @@ export class Study {
     this.#list.firstChild.textContent = viewer.texts.loading;
   }
 
-  /** The label of its panes beside the opened study. A later study, or a stranger's, is no prior. */
+  /** The label of its panes beside the opened study. Only an earlier study of its patient is a prior. */
   get label() {
-    const { studies, texts } = this.#viewer;
+    const { studies, samePatient, texts } = this.#viewer;
     const opened = studies[0].contents;
     if (this === studies[0] || !opened) return "";
-    const isPrior = this.contents.moment <= opened.moment && this.contents.people[0].born === opened.people[0].born;
+    const isPrior = this.contents.moment <= opened.moment && samePatient.has(this.uid);
     return isPrior ? texts.prior : texts.comparison;
   }
 

@@ -17,6 +17,8 @@ export class Viewer {
   panes = [];
   /** The picture on which the tools work. */
   active = null;
+  /** The UIDs of the studies that the node takes for the opened study's patient's. */
+  samePatient = new Set();
   hasFirstPicture = false;
   links = new ScrollLinks();
   areWindowsLinked = false;
@@ -219,6 +221,11 @@ export class Viewer {
     this.#showChanges();
     if (study.contents) this.#hang();
     else if (study.problem) this.prepareMore();
+  }
+
+  setSamePatient(uids) {
+    this.samePatient = new Set(uids);
+    for (const picture of this.panes) picture.showBadge();
   }
 
   /** Draw the pictures of a study again. */
