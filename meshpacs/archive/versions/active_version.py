@@ -136,6 +136,9 @@ def _compare(storage: Storage, study: StudyVersions, conflict: Conflict) -> None
 def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
     """Use the newest or the first versions of a study's images; returns how many have several.
 
+    A choice among duplicate instances keeps the study's correction. If there is none to make, the
+    correction counts as the newer version.
+
     Raises:
         LocalFault: there is only one version.
     """
@@ -144,6 +147,7 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
         corrected = con.execute(
             "SELECT 1 FROM corrections WHERE study_uid = ?", (study_uid,)
         ).fetchone()
+        settled = set(con.execute("SELECT sop_uid, root FROM settled"))
     if not conflicts and corrected is None:
         raise LocalFault(
             "There is only one version of the study {uid}.",
@@ -161,11 +165,15 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
         storage.index.write(partial(mark_all_settled, older))
         return len(chosen)
 
+    is_undecided = any((each.sop_uid, each.aside.content.root) not in settled for each in conflicts)
+    keeps_correction = is_undecided or (bool(replaced) and not newer)
+
     def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> None:
-        tx.con.execute(
-            "UPDATE corrections SET applies = ?, at_us = ?, published = 0 WHERE study_uid = ?",
-            (newer, wall_us(), study_uid),
-        )
+        if not keeps_correction:
+            tx.con.execute(
+                "UPDATE corrections SET applies = ?, at_us = ?, published = 0 WHERE study_uid = ?",
+                (newer, wall_us(), study_uid),
+            )
         mark_all_settled(conflicts, tx)
         for conflict in replaced:
             _exchange(storage, tx, conflict, headers)

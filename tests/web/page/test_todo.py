@@ -7,6 +7,8 @@ import pytest
 
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.studies import studies_with
+from meshpacs.node.audit.audit_log import patient_of
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.same_person import Demographics
@@ -154,6 +156,26 @@ async def test_staff_choose_a_version(nord, tmp_path):
     done = await staff.post("/conflicts?todo", {"study": "1.1", "use": "first"})
     assert done.headers["location"] == "/todo?done=decided"
     assert await listed(staff) == ([], 0)
+
+
+async def test_only_an_administrator_undoes_or_redoes_a_correction_by_a_version(nord, tmp_path):
+    await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", ANNA | {"InstanceNumber": "7"})})
+    values = typed_values("Quast, Quirin", "8100", "1985-11-23", None)
+    await nord.service.patient_corrections.correct("1.1", "", values, confirmed=True)
+    staff = await browser(nord.service, tmp_path / "staff")
+    administrator = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
+
+    async def choose(user, use):
+        reply = await user.post("/conflicts", {"study": "1.1", "use": use})
+        return reply.status, patient_of(nord.context.archive, "1.1").number
+
+    assert await choose(staff, "newer") == (403, "8100")  # it would replace the correction
+    assert await choose(staff, "first") == (303, "8100")  # about the duplicate
+    assert b'value="first"' not in (await staff.get("/conflicts")).body
+    assert await choose(staff, "first") == (403, "8100")
+    assert b'value="first"' in (await administrator.get("/conflicts")).body
+    assert await choose(administrator, "first") == (303, "4711")
+    assert await choose(staff, "newer") == (403, "4711")
 
 
 @pytest.mark.parametrize(("decision", "left"), [("accept", []), ("dismiss", [rejections.WRONG])])

@@ -1,14 +1,16 @@
 """The view "Conflicts": duplicate instances with different contents."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from starlette.requests import Request
 from starlette.responses import Response
 
+from meshpacs.archive.index.stored_corrections import Rule
+from meshpacs.archive.versions.corrected_version import PATIENT_TAGS
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text, tag_of
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.views import VersionsView
@@ -16,6 +18,7 @@ from meshpacs.query.query import Query
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
+    NeedsAdministrator,
     Views,
     caller_of,
     get,
@@ -40,7 +43,7 @@ class ConflictViews(Views):
             request,
             "conflicts.html",
             status=200,
-            **await conflict_details(self._node, texts_of(request), studies),
+            **await conflict_details(self._node, request, studies),
             waiting=[study for study in studies if study.undecided],
             decided=[study for study in studies if not study.undecided],
         )
@@ -57,19 +60,64 @@ class ConflictViews(Views):
         elif choice == "same":
             await self._node.conflicting_ids.confirm(study, caller_of(request).name)
         elif choice in ("newer", "first"):
+            if choice in await self._reserved_now(request, study):
+                raise NeedsAdministrator
             await corrections.use(study, newer=choice == "newer")
         else:
             raise LocalFault("No version was chosen.", "Choose the newer or the first version.")
         return redirect(request, "/todo?done=decided" if is_from_todo(request) else "/conflicts")
 
+    async def _reserved_now(self, request: Request, study_uid: str) -> set[str]:
+        """The choices that the user may not make, whatever an older page has offered."""
+        node = self._node
+        read = node.context.executor.read
+        if _is_administrator(request) or not await read(_was_corrected, node, study_uid):
+            return set()
+        listed = (view for view in await node.corrections.studies() if view.study_uid == study_uid)
+        return await read(_reserved, node, study_uid, next(listed, None))
+
+
+def _is_administrator(request: Request) -> bool:
+    return caller_of(request).role.includes(UserRole.ADMINISTRATOR)
+
+
+def _corrects_patient(rules: Iterable[Rule]) -> bool:
+    changes = (change for rule in rules for change in rule.changes)
+    return any(tag in PATIENT_TAGS and old != new for tag, old, new in changes)
+
+
+def _was_corrected(node: WholeNode, study_uid: str) -> bool:
+    """Whether a study has a correction of its patient, or has had one. For a worker thread."""
+    rules = *node.context.archive.correction(study_uid), *node.corrections.history(study_uid)
+    return _corrects_patient(rules)
+
+
+def _reserved(node: WholeNode, study_uid: str, view: VersionsView | None) -> set[str]:
+    """The choices that need an administrator, as they undo or redo the correction of a patient.
+
+    For a worker thread.
+    """
+    is_corrected = _corrects_patient(node.context.archive.correction(study_uid))
+    if view is not None and view.undecided:
+        differs = any(tag_of(row.keyword) in PATIENT_TAGS for row in view.differences)
+        has_only_new_pixels = view.same_image is False and not differs
+        return {"newer"} if is_corrected and not has_only_new_pixels else set()
+    if is_corrected:
+        return {"newer", "first"}
+    return {"newer"} if _was_corrected(node, study_uid) else set()
+
 
 async def conflict_details(
-    node: WholeNode, texts: Texts, studies: Sequence[VersionsView]
+    node: WholeNode, request: Request, studies: Sequence[VersionsView]
 ) -> dict[str, object]:
     """The values that `conflict_parts.html` needs to show these studies."""
     waiting = [study.study_uid for study in studies if study.undecided and study.same_image]
+    limited = () if _is_administrator(request) else studies
     return {
-        "titles": await _titles(node, texts, studies),
+        "titles": await _titles(node, texts_of(request), studies),
+        "reserved": await node.context.executor.read(
+            lambda: {view.study_uid: _reserved(node, view.study_uid, view) for view in limited}
+        ),
         "conflicting_patients": {uid: await node.conflicting_ids.patients(uid) for uid in waiting},
         "issuing_clinic": partial(issuer_name, node, origin=None, names=node.names()),
     }

@@ -23,7 +23,6 @@ from meshpacs.web.page.view_base import (
     post,
     read_form,
     redirect,
-    texts_of,
 )
 from meshpacs.web.page.worklist.practice import SHOWN, practice_rows
 from meshpacs.web.users import UserRole
@@ -58,7 +57,7 @@ class ToDoViews(Views):
             shown=SHOWN,
             rows=await self._study_rows(items),
             conflicts=conflicts,
-            **await conflict_details(node, texts_of(request), conflicts),
+            **await conflict_details(node, request, conflicts),
             departments=[row for row in await departments(node.practice_store) if row.waiting],
             done=request.query_params.get("done"),
             to_todo="?todo",
