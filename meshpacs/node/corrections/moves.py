@@ -28,7 +28,9 @@ from meshpacs.node.core.study_events import MovedInstances
 from meshpacs.node.corrections.patient_corrections import StudyPart, describe_patient
 from meshpacs.node.corrections.views import MoveView
 from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.erasure.erasure_list import ID_CHARACTERS
 from meshpacs.node.erasure.instance_erasures import InstanceErasures
+from meshpacs.node.erasure.views import MovedPart
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
@@ -61,6 +63,8 @@ class _Move(Frozen):
 
 class _Document(Frozen):
     moves: tuple[_Move, ...] = ()
+    undone: tuple[_Move, ...] = ()
+    """Each with the `erasures` that hide its copies."""
 
 
 def _uid_from(text: str) -> str:
@@ -307,11 +311,13 @@ class SeriesMoves(Component):
                         "The originals have already been deleted, so the moved images stay.",
                         "Move them from {target} to the right study.",
                     ).format(target=target)
+                undone = []
                 if copies:
                     event = MovedInstances(source=target, target=source, new_uids=copies)
-                    _, withdrawn = await self._leave_source(event)
+                    erasures, withdrawn = await self._leave_source(event)
+                    undone.append(replace(move, erasures=erasures))
                     view = replace(view, results_withdrawn=withdrawn)
-                await self._save(move, None)
+                await self._save(move, None, undone)
                 self._note(move, "move undone")
                 now = await executor.read(archive.study_patients, [source])
                 mixed = tuple(
@@ -321,6 +327,28 @@ class SeriesMoves(Component):
                 )
                 view = replace(view, two_patients=mixed)
             return view
+
+    async def undo_with_erasure(self, erasure_id: str) -> MoveView:
+        """Undo the move to which an erasure belongs. Raises `LocalFault` like `undo`."""
+        for move in await self._read():
+            if erasure_id in (digest.hex()[:ID_CHARACTERS] for digest in move.erasures):
+                part = StudyPart(instances=tuple(move.instances))
+                return await self.undo(move.source, part, move.target, confirmed=True)
+        raise LocalFault(
+            "This erasure belongs to no move that can be undone.",
+            "Somebody else may have decided already. Reload the page.",
+        )
+
+    def erased_parts(self) -> dict[bytes, MovedPart]:
+        """The erasures that are half of a move or of its undo, by digest. For worker threads."""
+        document = self._file.read()
+        found: dict[bytes, MovedPart] = {}
+        for is_undo, moves in ((False, document.moves), (True, document.undone)):
+            for move in moves:
+                series = tuple(sorted(set(move.instances.values())))
+                part = MovedPart(move.source if is_undo else move.target, series, is_undo)
+                found |= dict.fromkeys(move.erasures, part)
+        return found
 
     def _note(self, move: _Move, what: str) -> None:
         series = ", ".join(sorted(set(move.instances.values())))
@@ -340,18 +368,22 @@ class SeriesMoves(Component):
         """Take over the moves in an old home's file, so that they can be continued or undone."""
         old = await trio.to_thread.run_sync(JsonFile(file, _Document).read)
         async with self._moving:
-            own = await self._read()
-            if new := [
-                move for move in old.moves if all(move.at_us != known.at_us for known in own)
-            ]:
-                await trio.to_thread.run_sync(self._file.write, _Document((*new, *own)))
+            own = await trio.to_thread.run_sync(self._file.read)
+            known = {move.at_us for move in (*own.moves, *own.undone)}
+            moves, undone = (
+                (*(move for move in theirs if move.at_us not in known), *ours)
+                for theirs, ours in ((old.moves, own.moves), (old.undone, own.undone))
+            )
+            if (both := _Document(moves, undone)) != own:
+                await trio.to_thread.run_sync(self._file.write, both)
 
     async def _read(self) -> tuple[_Move, ...]:
         return (await trio.to_thread.run_sync(self._file.read)).moves
 
-    async def _save(self, old: _Move, new: _Move | None) -> None:
-        moves = (*(move for move in await self._read() if move != old), *filter(None, [new]))
-        await trio.to_thread.run_sync(self._file.write, _Document(moves))
+    async def _save(self, old: _Move, new: _Move | None, undone: Sequence[_Move] = ()) -> None:
+        now = await trio.to_thread.run_sync(self._file.read)
+        moves = (*(move for move in now.moves if move != old), *filter(None, [new]))
+        await trio.to_thread.run_sync(self._file.write, _Document(moves, (*now.undone, *undone)))
 
 
 async def _data_set(study: OpenStudy, entry: InstanceEntry) -> bytes:

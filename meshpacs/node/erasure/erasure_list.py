@@ -1,6 +1,6 @@
 """`ErasureList`: the erasures and restrictions that a node knows, with the members' receipts."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 
@@ -25,7 +25,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
 )
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.released_studies import NothingReleased, ReleasedStudies
-from meshpacs.node.erasure.views import ErasedStudy, ErasureView, ReturnedView
+from meshpacs.node.erasure.views import ErasedStudy, ErasureView, MovedPart, ReturnedView
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.receipts import Receipts
@@ -49,6 +49,8 @@ class ErasureList(Component):
     def __post_init__(self) -> None:
         self._store = self._exchange.store
         self.released: ReleasedStudies = NothingReleased()
+        self.moved_parts: Callable[[], Mapping[bytes, MovedPart]] = dict
+        """Returns the erasures that belong to moves, by their digests. For worker threads."""
 
     def withdrawals(self) -> list[SignedNote]:
         """The erasures and restrictions that are not part of a batch."""
@@ -194,6 +196,11 @@ class ErasureList(Component):
         ]
         sent = await self.released.laboratories({"", *uids.values()})
 
+        moved: Mapping[bytes, MovedPart] = {}
+        if any(erasure.note.act == Act.WITHDRAW for erasure in ordered):
+            with suppress(MeshError):  # a damaged file of moves must not hide the list
+                moved = await trio.to_thread.run_sync(self.moved_parts)
+
         def view(erasure: SignedNote) -> ErasureView:
             note = erasure.note
             by = NodeId(erasure.note.by)
@@ -215,6 +222,7 @@ class ErasureList(Component):
                 laboratories=sent[uids.get(note.about, "")],
                 held_by=tuple(sorted({name_of(hold.note.by) for hold in holds})),
                 studies=_studies_in(erasure) or 1,
+                moved=moved.get(erasure.digest),
             )
 
         return await trio.to_thread.run_sync(lambda: tuple(map(view, ordered)))

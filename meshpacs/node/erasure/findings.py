@@ -48,6 +48,8 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
     """Sentences about each clinic's progress. `day` is `delete_us`, formatted for the reader."""
     if view.state != "applies":
         return
+    if view.moved:
+        yield phrase("These images were moved to the study {uid}.", uid=view.moved.to_study)
     if returned := view.returned:
         yield phrase(
             "The study is visible again: since the erasure, {names} has sent {instances} "

@@ -48,4 +48,4 @@ class InstanceErasures:
         """Show the instances of these notes again, unless they are deleted by now."""
         for digest in sorted(digests):
             if self.in_force([digest]):  # one id stops all notes of its erasure
-                await self._erasures.stop(digest.hex()[:ID_CHARACTERS])
+                await self._erasures.take_back(digest.hex()[:ID_CHARACTERS])

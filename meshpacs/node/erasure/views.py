@@ -92,6 +92,16 @@ class ReturnedView(Frozen):
     """The number of instances of which it is no longer known whether they are unchanged."""
 
 
+class MovedPart(Frozen):
+    """Instances that were erased from a study because another study has got them."""
+
+    to_study: str
+    series: tuple[str, ...]
+    """Their Series Instance UIDs before the move."""
+    is_undo: bool
+    """Whether they are a move's copies, whose originals are back."""
+
+
 class ErasureView(Frozen):
     """The erasure of a study at all members."""
 
@@ -119,6 +129,8 @@ class ErasureView(Frozen):
     studies: int = 1
     """More than 1 for a batch of expired studies, which has no `study_uid`."""
     returned: ReturnedView | None = None
+    moved: MovedPart | None = None
+    """Set if the erasure is half of a move that this clinic has made. It cannot be stopped."""
 
 
 class ErasedPatient(Frozen):

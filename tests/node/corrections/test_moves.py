@@ -243,3 +243,24 @@ async def test_an_undo_does_not_warn_of_two_patients_whom_staff_have_confirmed_a
     undone = await service.moves.undo(STUDY, SERIES, TARGET, confirmed=True)
     assert len(node.context.archive.study_patients([STUDY])[STUDY].records) == 2
     assert undone.two_patients == ()
+
+
+@pytest.mark.expensive
+async def test_the_erasure_of_a_move_or_of_its_undo_is_not_stopped_alone(node):
+    moves, erasures = node.service.moves, node.service.erasures
+    await moves.move(STUDY, SERIES, TARGET, confirmed=True)
+    (erasure,) = await node.service.erasure_list.erasures(STUDY)
+    for which in (STUDY, erasure.id):
+        with pytest.raises(
+            LocalFault, match=f"{STUDY} --series 1.2.7.2 --to-study {TARGET} --undo"
+        ):
+            await erasures.stop(which)
+    await hide(node)
+    assert len(await erasures.stop(STUDY)) == 1  # the erasure of the whole study
+    assert counts(node) == [2, 2]
+    await moves.undo_with_erasure(erasure.id)
+    with pytest.raises(LocalFault, match="move them again"):
+        await erasures.stop(TARGET)
+    with pytest.raises(LocalFault, match="no move"):
+        await moves.undo_with_erasure(erasure.id)
+    assert counts(node) == [3, 1]

@@ -162,6 +162,12 @@ async def test_a_stray_series_of_a_held_study_is_moved_or_hidden(browser, tmp_pa
     assert "is moved" in text(await browser.post(f"{path}/move", form | {"confirmed": "on"}))
     assert len(entries("1.3")) == 2
     await browser.post(f"{path}/move", form | {"undo": "on"})
+    assert "Stop the erasure" not in text(await browser.get("/settings/privacy"))
+    await browser.post(f"{path}/move", form | {"confirmed": "on"})
+    page = text(await browser.get(path))
+    assert ("Stop the erasure" in page, "Undo the move" in page) == (False, True)
+    await browser.post("/privacy/erasures", {"id": value(page, "id"), "undo_move": "on"})
+    assert (len(entries("1.1")), len(entries("1.3"))) == (2, 1)
     form |= {"reason": "wrong-patient"}
     plan = text(await browser.post(f"{path}/erase", form))
     assert "seven days" not in plan

@@ -266,11 +266,13 @@ class PrivacyViews(Views):
 
     @post("/privacy/erasures", UserRole.ADMINISTRATOR)
     async def decide(self, request: Request) -> Response:
-        """Stop or approve an erasure, or keep a study that was sent again."""
+        """Stop or approve an erasure, undo its move, or keep a study that was sent again."""
         form = await read_form(request)
         erasures = self._node.erasures
         if "keep" in form:
             await erasures.keep(form.get("id", ""))
+        elif "undo_move" in form:
+            await self._node.moves.undo_with_erasure(form.get("id", ""))
         else:
             await (erasures.approve if "approve" in form else erasures.stop)(form.get("id", ""))
         study = form.get("study", "")
