@@ -136,8 +136,8 @@ def _compare(storage: Storage, study: StudyVersions, conflict: Conflict) -> None
 def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
     """Use the newest or the first versions of a study's images; returns how many have several.
 
-    A choice among duplicate instances keeps the study's correction. If there is none to make, the
-    correction counts as the newer version.
+    A choice among duplicate instances keeps the study's correction, unless newer metadata replaces
+    it. If there is no such choice to make, the correction counts as the newer version.
 
     Raises:
         LocalFault: there is only one version.

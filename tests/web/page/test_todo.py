@@ -7,7 +7,6 @@ import pytest
 
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.studies import studies_with
-from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.order import ACCESSION
@@ -167,7 +166,7 @@ async def test_only_an_administrator_undoes_or_redoes_a_correction_by_a_version(
 
     async def choose(user, use):
         reply = await user.post("/conflicts", {"study": "1.1", "use": use})
-        return reply.status, patient_of(nord.context.archive, "1.1").number
+        return reply.status, (await nord.service.patients.person_of("1.1")).patient.number
 
     assert await choose(staff, "newer") == (403, "8100")  # it would replace the correction
     assert await choose(staff, "first") == (303, "8100")  # about the duplicate
