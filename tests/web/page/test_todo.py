@@ -158,7 +158,8 @@ async def test_staff_choose_a_version(nord, tmp_path):
 
 
 async def test_only_an_administrator_undoes_or_redoes_a_correction_by_a_version(nord, tmp_path):
-    await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", ANNA | {"InstanceNumber": "7"})})
+    again = file("1.1", "4711", ANNA | {"StudyDescription": "Elbow"})
+    await nord.take_in(tmp_path / "n", {"1": again})
     values = typed_values("Quast, Quirin", "8100", "1985-11-23", None)
     await nord.service.patient_corrections.correct("1.1", "", values, confirmed=True)
     staff = await browser(nord.service, tmp_path / "staff")

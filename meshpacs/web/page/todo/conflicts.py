@@ -1,18 +1,17 @@
 """The view "Conflicts": duplicate instances with different contents."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.archive.index.stored_corrections import Rule
-from meshpacs.archive.versions.corrected_version import PATIENT_TAGS
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text, tag_of
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.corrections.version_choices import correcting_choices, was_corrected
 from meshpacs.node.corrections.views import VersionsView
 from meshpacs.query.query import Query
 from meshpacs.web.page.study_rows import issuer_name
@@ -71,40 +70,15 @@ class ConflictViews(Views):
         """The choices that the user may not make, whatever an older page has offered."""
         node = self._node
         read = node.context.executor.read
-        if _is_administrator(request) or not await read(_was_corrected, node, study_uid):
+        study = node.context, node.corrections, study_uid
+        if _is_administrator(request) or not await read(was_corrected, *study):
             return set()
         listed = (view for view in await node.corrections.studies() if view.study_uid == study_uid)
-        return await read(_reserved, node, study_uid, next(listed, None))
+        return await read(correcting_choices, *study, next(listed, None))
 
 
 def _is_administrator(request: Request) -> bool:
     return caller_of(request).role.includes(UserRole.ADMINISTRATOR)
-
-
-def _corrects_patient(rules: Iterable[Rule]) -> bool:
-    changes = (change for rule in rules for change in rule.changes)
-    return any(tag in PATIENT_TAGS and old != new for tag, old, new in changes)
-
-
-def _was_corrected(node: WholeNode, study_uid: str) -> bool:
-    """Whether a study has a correction of its patient, or has had one. For a worker thread."""
-    rules = *node.context.archive.correction(study_uid), *node.corrections.history(study_uid)
-    return _corrects_patient(rules)
-
-
-def _reserved(node: WholeNode, study_uid: str, view: VersionsView | None) -> set[str]:
-    """The choices that need an administrator, as they undo or redo the correction of a patient.
-
-    For a worker thread.
-    """
-    is_corrected = _corrects_patient(node.context.archive.correction(study_uid))
-    if view is not None and view.undecided:
-        differs = any(tag_of(row.keyword) in PATIENT_TAGS for row in view.differences)
-        has_only_new_pixels = view.same_image is False and not differs
-        return {"newer"} if is_corrected and not has_only_new_pixels else set()
-    if is_corrected:
-        return {"newer", "first"}
-    return {"newer"} if _was_corrected(node, study_uid) else set()
 
 
 async def conflict_details(
@@ -116,7 +90,12 @@ async def conflict_details(
     return {
         "titles": await _titles(node, texts_of(request), studies),
         "reserved": await node.context.executor.read(
-            lambda: {view.study_uid: _reserved(node, view.study_uid, view) for view in limited}
+            lambda: {
+                view.study_uid: correcting_choices(
+                    node.context, node.corrections, view.study_uid, view
+                )
+                for view in limited
+            }
         ),
         "conflicting_patients": {uid: await node.conflicting_ids.patients(uid) for uid in waiting},
         "issuing_clinic": partial(issuer_name, node, origin=None, names=node.names()),
