@@ -9,6 +9,7 @@ table, so that "Soren" matches "Søren".
 import re
 import unicodedata
 from functools import lru_cache
+from itertools import product
 
 GROUPS = 3
 """Component groups of a name: alphabetic, ideographic, phonetic (PS3.5 6.2.1.1)."""
@@ -42,6 +43,9 @@ _TRANSLITERATIONS = str.maketrans({"ä": "ae", "ö": "oe", "ü": "ue", "ø": "oe
 
 TRANSLITERATED = re.compile("(?<=[aou])e|(?<=a)a")
 """Matches the second letter of a transliteration, such as `ue`, in a folded text."""
+
+MAX_UMLAUTS = 3
+"""Maximum places in a name at which both spellings are searched. Each doubles the key's values."""
 
 
 def fold_text(text: str) -> str:
@@ -86,6 +90,15 @@ def _fold_component(text: str) -> str:
 def spellings(text: str) -> frozenset[str]:
     """The folded text, and its transliteration of umlauts: `muller` and `mueller` for Müller."""
     return frozenset((fold_text(text), fold_text(_transliterated(text))))
+
+
+def umlaut_spellings(text: str) -> list[str]:
+    """The folded text with each umlaut in both spellings, also if it is typed as `ue`."""
+    # The shorter spellings match the umlauts, from which members remove the dots.
+    written = max(spellings(text), key=len)
+    pieces = re.split(f"({TRANSLITERATED.pattern})", written, maxsplit=MAX_UMLAUTS)
+    choices = ((piece, "") if place % 2 else (piece,) for place, piece in enumerate(pieces))
+    return list(map("".join, product(*choices)))
 
 
 def _transliterated(text: str) -> str:

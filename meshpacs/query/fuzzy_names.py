@@ -12,7 +12,8 @@ from meshpacs.dataset.person_names import NameKey
 from meshpacs.query.matching import EMPTY, Predicate
 from meshpacs.query.naming import named_by_keys
 from meshpacs.query.query import Query, beyond_limits
-from meshpacs.query.typed_search import is_in_name, name_key, typed_words
+from meshpacs.query.typed_names import is_in_name, name_key
+from meshpacs.query.typed_search import typed_words
 
 
 def fuzzy_query(query: Query) -> tuple[Query, Predicate]:

@@ -2,17 +2,17 @@
 
 The text does not say which of them it is. So several queries find the candidates, and
 `TypedSearch.has` decides: each word must be in the study, as the beginning of a part of the name,
-as the birth date, or as a whole number.
+as the birth date or its year, or as a whole ID or accession number.
 """
 
 import re
 import unicodedata
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import date
 from itertools import filterfalse, product
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.limits import MAX_SEARCH_CHARACTERS
+from meshpacs.common.limits import MAX_SEARCH_CHARACTERS, MAX_VALUES_PER_KEY
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import (
@@ -26,23 +26,35 @@ from meshpacs.dataset.attributes import (
     stripped_text,
     tag_of,
 )
-from meshpacs.dataset.person_names import TRANSLITERATED, fold_text, spellings, wild_card
+from meshpacs.dataset.person_names import fold_text, wild_card
 from meshpacs.query.naming import BIRTH_DATE, is_covered, whole_names
 from meshpacs.query.order import DESCRIPTION, REFERRER
 from meshpacs.query.query import NamedPatient, Query
-from meshpacs.typed.days import birth_days
+from meshpacs.query.typed_names import has_digit, is_in_name, name_key, with_joined_particles
+from meshpacs.typed.days import FIRST_YEAR, birth_days
 
 ACCESSION = tag_of("AccessionNumber")
 
 _NO_NAME = re.compile(r"[\d*?./-]*")
-_MARKED_DATE = re.compile(r"(?<!\S)(?:\(|\*|geb\.)+\s*(\d\d?\.\d\d?\.\d{4})\b\)?")
+_MARKED_DATE = re.compile(
+    r"(?<!\S)(?:\(|\*|geb\.)+\s*(\d\d?(?:\.\d\d?\.|\.? ?[^\W\d]{3,9}\.? ?)\d{4})\b\)?"
+)
 """A birth date as it is written in letters: `(*14.2.1970)`, `geb. 14.2.1970`."""
 
-_FULL_YEAR = re.compile(r"\d{4}\D|\D\d{4}")
-"""Without a year of four digits and a separator, a date can also be an ID such as 12-11-56."""
+_ONLY_A_DATE = re.compile(r"\d{4}\D|\D\d{4}| ")
+"""Without a space, or four digits and a separator, a date can also be an ID such as 12-11-56."""
 
-MAX_UMLAUTS = 3
-"""Maximum places in a name at which both spellings are searched. Each doubles the key's values."""
+MAX_ID_LETTERS = 7
+"""An ID with up to so many letters is searched in each mixture of cases; each letter doubles them.
+
+Members compare IDs with their case (PS3.4 C.2.2.2.1), and a wild card would name no patient.
+"""
+
+MAX_ID_CHARACTERS = 64
+"""The length of the VR LO."""
+
+MAX_ID_SPELLINGS = MAX_VALUES_PER_KEY // 2
+"""Maximum values in the key for a typed ID. The rest is for the IDs that it stands for."""
 
 
 class TypedSearch(Frozen):
@@ -77,12 +89,17 @@ class TypedSearch(Frozen):
         name = first_text(record, PATIENT_NAME)
         if any(born == day and is_covered(name, whole_names(typed)) for typed, day in self._named):
             return True
-        return all(
-            born in birth_dates(word, self._today)
-            or any(_is_one_of(word, numbers))
-            or is_in_name(word, name)
-            for word in self._words
-        )
+
+        def has_word(word: str) -> bool:
+            return (
+                born in birth_dates(word, self._today)
+                or (word == born[:4] and _is_year(word, self._today))
+                or any(_is_one_of(word, numbers))
+                or is_in_name(word, name)
+            )
+
+        readings = {self._words, with_joined_particles(self._words)}
+        return any(all(map(has_word, words)) for words in readings)
 
 
 def read_search(
@@ -108,11 +125,12 @@ def read_search(
         ).format(limit=MAX_SEARCH_CHARACTERS)
     text = _MARKED_DATE.sub(r"\1", text)
     words, described, referring = map(typed_words, (text, description, referrer))
+    words = tuple(_with_joined_dates(words, today))
     days = {word: birth_dates(word, today) for word in words}
-    dates = [word for word in words if days[word] and _FULL_YEAR.search(word)]
+    dates = [word for word in words if days[word] and _ONLY_A_DATE.search(word)]
     others = [word for word in words if word not in dates]
     names = list(filterfalse(_NO_NAME.fullmatch, others))
-    numbers = list(filter(_has_digit, others))
+    numbers = list(filter(has_digit, others))
     first_days = next(filter(None, days.values()), ("",))
     named = _named_patients(names, first_days)
     is_name_and_date = bool(named) and len(dates) == 1 and not numbers
@@ -120,26 +138,31 @@ def read_search(
     shared_keys = dict(filters) | _keys_of_fields(described, referring)
     if dates:
         shared_keys[BIRTH_DATE] = days[dates[0]]
+    may_have_year = bool(names) and BIRTH_DATE not in shared_keys
+    years = [word for word in numbers if may_have_year and _is_year(word, today)]
+    may_have_id = bool(numbers) or not (is_name_and_date or PATIENT_ID in shared_keys)
 
     # Each attribute that the other words may belong to gets a query of its own.
-    alternatives: dict[int, Value] = {}
+    alternatives: list[dict[int, Value]] = []
     if is_name_and_date:
-        alternatives[PATIENT_NAME] = _similar_name_key(names)
+        alternatives.append({PATIENT_NAME: _similar_name_key(names)})
+    elif years:
+        year = f"{years[0]}0101-{years[0]}1231"
+        alternatives.append({PATIENT_NAME: name_key(names), BIRTH_DATE: (year,)})
+        alternatives.append({PATIENT_NAME: name_key(years)})  # as in `Phantom^2024`
     elif names:
-        alternatives[PATIENT_NAME] = name_key(names)
+        alternatives.append({PATIENT_NAME: name_key(names)})
+    if may_have_id and (ids := _id_key(_possible_ids(others, numbers, years))):
+        alternatives.append({PATIENT_ID: ids})
     if numbers:
-        ids = _id_key([" ".join(others), *numbers])  # an ID may contain spaces
-        alternatives |= {PATIENT_ID: ids, ACCESSION: ids}
+        alternatives.append({ACCESSION: _id_key([" ".join(others), *numbers])})
     if not dates and (possible_days := _days_of(numbers, today)):
-        alternatives[BIRTH_DATE] = possible_days
+        alternatives.append({BIRTH_DATE: possible_days})
 
     def query(keys: dict[int, Value]) -> Query:
         return Query(Level.STUDY, tuple(sorted(keys.items())), named=named or None)
 
-    if others:
-        queries = tuple(query(shared_keys | {tag: value}) for tag, value in alternatives.items())
-    else:
-        queries = (query(shared_keys),)
+    queries = tuple(query(shared_keys | keys) for keys in alternatives or [{}])
     similar_to = named if is_name_and_date else ()
     return TypedSearch(queries, words, today, described, referring, similar_to)
 
@@ -163,9 +186,45 @@ def _similar_name_key(words: Sequence[str]) -> Value:
     return tuple(value for word in longest_words for value in name_key([word]))
 
 
-def _id_key(texts: Iterable[str]) -> Value:
-    """A key that finds each of these IDs, as it is typed or in upper case."""
-    return tuple(dict.fromkeys(spelling for text in texts for spelling in (text, text.upper())))
+def _possible_ids(words: Sequence[str], numbers: Sequence[str], years: Sequence[str]) -> list[str]:
+    """The texts that may be a Patient ID: all words together, as it may have spaces, and each one.
+
+    Beside a number that is no year, a word without digits is a name. So is one with a wild card.
+    """
+    texts = " ".join(words), *(words if numbers == years else numbers)
+    return [text for text in texts if has_digit(text) or (text and not _has_wild_card(text))]
+
+
+def _id_key(texts: Sequence[str]) -> Value:
+    """A key that finds each of these IDs in the usual cases, and short ones in any case."""
+    values = [case for text in texts for case in (text, text.upper(), text.lower(), text.title())]
+    if not any(map(_has_wild_card, texts)):
+        is_one_word = len(set(texts)) == 1  # several words without digits are nearly always a name
+        values += (
+            case for text in texts if is_one_word or has_digit(text) for case in _all_cases(text)
+        )
+    return tuple(dict.fromkeys(values))[:MAX_ID_SPELLINGS]
+
+
+def _all_cases(text: str) -> Iterator[str]:
+    """Each mixture of capitals and small letters; none if there would be too many."""
+    is_short = len(text) <= MAX_ID_CHARACTERS and sum(map(str.isalpha, text)) <= MAX_ID_LETTERS
+    if is_short and text.isascii():
+        yield from map("".join, product(*(sorted({c.upper(), c.lower()}) for c in text)))
+
+
+def _with_joined_dates(words: Sequence[str], today: date) -> Iterator[str]:
+    """The words, but a date with the name of its month as one: `14 Feb 1970`."""
+    at = 0
+    while at < len(words):
+        joined = (" ".join(words[at : at + count]) for count in (3, 2))
+        word = next((text for text in joined if birth_dates(text, today)), words[at])
+        yield word
+        at += word.count(" ") + 1
+
+
+def _is_year(word: str, today: date) -> bool:
+    return re.fullmatch("[0-9]{4}", word) is not None and FIRST_YEAR <= int(word) <= today.year
 
 
 def _days_of(words: Iterable[str], today: date) -> tuple[str, ...]:
@@ -187,32 +246,7 @@ def typed_words(text: str) -> tuple[str, ...]:
     # Some people type digits of full width; `Muster^Eva` is copied from elsewhere.
     plain = re.sub(r"[,;^=]", " ", unicodedata.normalize("NFKC", text))
     words = re.sub(r"(\d\.)\s+(?=\d)", r"\1", plain).split()
-    return tuple(word for word in words if word.strip("*?./-"))
-
-
-def name_key(words: Sequence[str]) -> Value:
-    """A key that finds names containing the longest part of these words.
-
-    It has a value for each spelling of that part's umlauts.
-    """
-    parts = [part for word in words if not _has_digit(word) for part in re.split("-+", word)]
-    longest = max(parts or words, key=len)
-    # The shorter spellings match the umlauts, from which members remove the dots.
-    written = max(spellings(longest), key=len)
-    pieces = re.split(f"({TRANSLITERATED.pattern})", written, maxsplit=MAX_UMLAUTS)
-    choices = ((piece, "") if place % 2 else (piece,) for place, piece in enumerate(pieces))
-    return tuple(
-        f"*{spelling}*" for spelling in dict.fromkeys((longest, *map("".join, product(*choices))))
-    )
-
-
-def is_in_name(word: str, name: str) -> bool:
-    """Whether each part of a word begins a part of a name."""
-    known = [part for spelling in spellings(name) for part in re.split(r"[\s^=-]+", spelling)]
-    return all(
-        any(any(_is_one_of(f"{spelling}*", known)) for spelling in spellings(part))
-        for part in re.split("-+", word.strip("-"))
-    )
+    return tuple(word for word in words if word.strip("*?./-'’`"))
 
 
 def birth_dates(word: str, today: date) -> tuple[str, ...]:
@@ -220,8 +254,8 @@ def birth_dates(word: str, today: date) -> tuple[str, ...]:
     return tuple(f"{day:%Y%m%d}" for day in birth_days(word, today))
 
 
-def _has_digit(word: str) -> bool:
-    return re.search(r"\d", word) is not None
+def _has_wild_card(text: str) -> bool:
+    return "*" in text or "?" in text
 
 
 def _is_one_of(word: str, values: Iterable[str]) -> Iterable[bool]:

@@ -13,6 +13,7 @@ from meshpacs.dataset.person_names import (
     fold_text,
     person_name,
     readable_names,
+    umlaut_spellings,
 )
 
 texts = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
@@ -121,3 +122,7 @@ def test_a_name_is_shown_by_its_first_group_that_is_not_empty(value: str, shown:
 )
 def test_names_differ_in_ideographs_or_accents_only_if_both_have_some(one, other, differ):
     assert differ_in_writing(one, other) is differ_in_writing(other, one) is differ
+
+
+def test_each_umlaut_is_searched_in_both_spellings() -> None:
+    assert set(umlaut_spellings("Mueßö")) == {"muessoe", "muesso", "mussoe", "musso"}

@@ -35,6 +35,7 @@ from meshpacs.query.order import moment_of
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import MemberAnswer, Query
 from meshpacs.query.same_person import Ids, compare
+from meshpacs.query.typed_names import has_digit
 from meshpacs.query.typed_search import ACCESSION, TypedSearch, read_search, typed_words
 
 WAIT_S = 30 * DAY_S
@@ -91,7 +92,7 @@ def subject_of(search: KeptSearch) -> Subject | None:
     if named := named_in(first):
         name, born = named[0]
     elif len(words) == 1 and any(words[0] in exact_values(query, PATIENT_ID) for query in queries):
-        number = words[0]
+        number = words[0] if has_digit(words[0]) else number  # it is more likely a family name
     if not (name or number or value(STUDY_INSTANCE_UID) or value(ACCESSION)):
         return None
     patient = StudyPatient(number, "", name, born)

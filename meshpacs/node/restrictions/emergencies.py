@@ -37,8 +37,8 @@ from meshpacs.node.restrictions.emergency_queries import (
     identifies,
     is_about_unidentified,
     is_meant,
-    request_for,
     requested_study,
+    requests_for,
 )
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.restrictions.restrictions import Restrictions
@@ -117,7 +117,7 @@ class Emergencies(Component):
                 "Emergency access needs a reason.",
                 "Write a few words, up to {characters} characters.",
             ).format(characters=REASON_CHARACTERS)
-        requests = list(filter(None, map(request_for, queries)))
+        requests = requests_for(queries)
         user = acting_user().name
         if not requests and any(map(is_about_unidentified, queries)):
             raise LocalFault(

@@ -1,7 +1,8 @@
 """Decides which patient a request for emergency access names. Wildcards and prefixes never do."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -23,12 +24,31 @@ from meshpacs.query.naming import (
 )
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query
-from meshpacs.query.typed_search import name_key, typed_words
+from meshpacs.query.typed_names import has_digit, name_key
+from meshpacs.query.typed_search import typed_words
 
 IDENTIFYING = PATIENT_ID, PATIENT_NAME, ACCESSION, STUDY_INSTANCE_UID
 
 
-def request_for(query: Query) -> Query | None:
+def requests_for(queries: Sequence[Query]) -> list[Query]:
+    """The requests for the queries of one search.
+
+    A typed word without digits is searched both as a name and as an ID. Here it is only a name, or
+    a family name alone would seem to identify a patient, and to find that nothing is restricted.
+    """
+    has_name_query = any(PATIENT_NAME in dict(query.keys) for query in queries)
+    requests = []
+    for query in queries:
+        keys = dict(query.keys)
+        if has_name_query and PATIENT_NAME not in keys and PATIENT_ID in keys:
+            keys[PATIENT_ID] = tuple(text for text in keys[PATIENT_ID] if has_digit(str(text)))
+            if not keys[PATIENT_ID]:
+                continue
+        requests.append(_request_for(replace(query, keys=tuple(keys.items()))))
+    return list(filter(None, requests))
+
+
+def _request_for(query: Query) -> Query | None:
     """The exact keys of a search that describe its patient; None if they identify nobody."""
     tags = *IDENTIFYING, ISSUER_OF_PATIENT_ID, BIRTH_DATE
     keys: dict[int, Value] = {tag: v for tag, v in query.keys if tag in tags}

@@ -25,7 +25,8 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.merge import Match
 from meshpacs.query.order import moment_of
 from meshpacs.query.same_person import Demographics
-from meshpacs.query.typed_search import is_in_name, typed_words
+from meshpacs.query.typed_names import is_in_name
+from meshpacs.query.typed_search import typed_words
 from meshpacs.web.page.view_base import PageWriter, Views, get, redirect
 
 MAX_ADDRESS_BYTES = 4096
