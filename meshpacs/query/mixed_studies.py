@@ -19,7 +19,7 @@ owners do not count, since each clinic may add its own.
 corrected instances that the asking clinic may read.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import Enum, auto
 from itertools import combinations
 from typing import NamedTuple
@@ -31,6 +31,8 @@ from meshpacs.query.query import PatientValues, Row
 from meshpacs.query.same_person import Demographics, Ids, compare, contradicts_within_study
 
 COMPARED_TAGS = frozenset({PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
+
+NAME_AND_BIRTH_DATE = PATIENT_NAME, BIRTH_DATE
 
 MAX_PATIENTS = 16
 """The most patients that one holder names for a study. Each pair of them is compared."""
@@ -112,6 +114,26 @@ def patient_of(record: Record) -> Demographics:
         patient_name=stripped_text(record, PATIENT_NAME),
         birth_date=stripped_text(record, BIRTH_DATE),
     )
+
+
+def other_descriptions(record: Record, patients: Iterable[Demographics]) -> Iterator[Record]:
+    """A study's record with each other name and birth date that its `patients` give this person."""
+    own = patient_of(record)
+    for patient in patients:
+        if patient != own and patient.number in ("", own.number) and not is_mixed((own, patient)):
+            values = zip(
+                NAME_AND_BIRTH_DATE, (patient.patient_name, patient.birth_date), strict=True
+            )
+            yield record | {tag: (value,) for tag, value in values if value}
+
+
+def wanted_description(
+    record: Record, patients: Iterable[Demographics], is_wanted: Callable[[Record], bool]
+) -> Record | None:
+    """A study's record if it is wanted, or else the first such of its `other_descriptions`."""
+    if is_wanted(record):
+        return record
+    return next(filter(is_wanted, other_descriptions(record, sorted(patients))), None)
 
 
 def to_values(patients: Iterable[Demographics]) -> tuple[PatientValues, ...]:

@@ -10,10 +10,16 @@ from pathlib import Path
 
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.archive.index.added_series import index_marks
-from meshpacs.archive.index.database import MARK_FORMAT, IndexDatabase, IndexTransaction
+from meshpacs.archive.index.database import (
+    INDEX_FORMAT,
+    MARK_FORMAT,
+    IndexDatabase,
+    IndexTransaction,
+)
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reports import WITH_COPIED_DOCUMENTS
 from meshpacs.archive.index.sort_keys import write_sort_keys
+from meshpacs.archive.index.writer import write_patient_alternatives
 from meshpacs.archive.recovery import set_index_aside
 from meshpacs.common.disk import IndexDamaged, sync_folder
 from meshpacs.common.errors import LocalFault
@@ -57,7 +63,8 @@ def complete_collection_indexes(home: Home) -> None:
 
 def complete_index(path: Path) -> None:
     """Complete one index. If that finds damage, leave an empty one, which the archive rebuilds."""
-    if "facts" not in tables(path) or "format" in select(path, "SELECT name FROM facts"):
+    formats = "SELECT value FROM facts WHERE name = 'format'"
+    if "facts" not in tables(path) or INDEX_FORMAT in select(path, formats):
         return
     try:
         with closing(IndexDatabase(path, sync_folder)) as index:
@@ -70,6 +77,13 @@ def complete_index(path: Path) -> None:
 def _complete(tx: IndexTransaction) -> None:
     con = tx.con
     facts = {name for (name,) in con.execute("SELECT name FROM facts")}
+    if "format" not in facts:
+        _complete_oldest_tables(con, facts)
+    _add_patient_alternatives(con)
+    con.execute(MARK_FORMAT)
+
+
+def _complete_oldest_tables(con: sqlite3.Connection, facts: set[str]) -> None:
     if "key_objects" not in facts:
         _queue_key_objects(con)
     if "marks" not in facts:  # 0.6.0 and later have filled these tables, and written this fact
@@ -77,8 +91,17 @@ def _complete(tx: IndexTransaction) -> None:
             con.execute(statement)
         _add_sort_keys(con)
         _add_marks(con)
-    for statement in (*BEFORE_0_7_0, MARK_FORMAT):
+    for statement in BEFORE_0_7_0:
         con.execute(statement)
+
+
+def _add_patient_alternatives(con: sqlite3.Connection) -> None:
+    """Releases before 0.10.0 have found a study only by the patient in its row."""
+    for (study,) in con.execute(
+        "SELECT DISTINCT study FROM study_values v CROSS JOIN series USING (series)"
+        " CROSS JOIN studies t USING (study) WHERE NOT instr(t.record, substr(v.patient, 2))"
+    ).fetchall():
+        write_patient_alternatives(con, study)
 
 
 def _queue_key_objects(con: sqlite3.Connection) -> None:

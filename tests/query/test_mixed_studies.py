@@ -6,8 +6,10 @@ from meshpacs.query.mixed_studies import (
     Decision,
     SelectedPatient,
     is_mixed,
+    patient_of,
     patients_in_rows,
     to_values,
+    wanted_description,
 )
 from meshpacs.query.query import Row
 from meshpacs.query.same_person import Demographics, contradicts
@@ -93,3 +95,16 @@ def test_a_name_that_fits_two_people_is_sent_with_neither():
 
 def test_a_row_carries_the_patients_of_its_study():
     assert patients_in_rows([Row({}, (), patients=to_values([ANNA, IDA]))]) == {ANNA, IDA}
+
+
+def test_a_study_is_described_by_each_name_of_its_patient_and_by_no_strangers():
+    record = {0x0010_0010: ("Qastel^Irma",), 0x0010_0020: ("7",), 0x0010_0030: ("19700214",)}
+    others = Demographics("Quastel^Irma", "19700214"), Demographics("Roth^Karl", "19400101", "7")
+
+    def described(name):
+        patients = patient_of(record), *others
+        return wanted_description(record, patients, lambda r: r[0x0010_0010] == (name,))
+
+    assert described("Qastel^Irma") is record
+    assert described("Quastel^Irma") == record | {0x0010_0010: ("Quastel^Irma",)}
+    assert described("Roth^Karl") is None

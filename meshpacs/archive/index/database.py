@@ -26,7 +26,7 @@ from meshpacs.archive.index import interruption
 from meshpacs.archive.index.added_series import index_marks, listed_origins
 from meshpacs.archive.index.reports import REPORT_INDEX
 from meshpacs.archive.index.sort_keys import SEVERAL_INDEX
-from meshpacs.archive.index.study_ids import STUDY_ID_INDEX
+from meshpacs.archive.index.study_ids import STUDY_ID_INDEX, VERSION_ID_INDEX
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.structs import Frozen, Mutable, field
@@ -39,7 +39,10 @@ SCHEMA_VERSION = 1
 S3_SCHEMA_VERSION = 2
 """The version if images are in S3. Older releases, which would consider them lost, refuse it."""
 
-MARK_FORMAT = "INSERT OR REPLACE INTO facts VALUES ('format', 3)"
+INDEX_FORMAT = 4
+"""Rises with each table that `upgrades/` must fill."""
+
+MARK_FORMAT = f"INSERT OR REPLACE INTO facts VALUES ('format', {INDEX_FORMAT})"  # noqa: S608
 """SQL: note that the index is new, or that `upgrades/` has filled its tables."""
 
 BATCH_WRITES = 256
@@ -197,7 +200,7 @@ class IndexDatabase:
         self._writer.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
         schema = resources.files("meshpacs.archive.index").joinpath("schema.sql").read_text("utf-8")
         # One transaction: one fsync instead of one for each table.
-        indexes = f"{REPORT_INDEX}\n{SEVERAL_INDEX}\n{STUDY_ID_INDEX}"
+        indexes = f"{REPORT_INDEX}\n{SEVERAL_INDEX}\n{STUDY_ID_INDEX}\n{VERSION_ID_INDEX}"
         mark = "" if version else f"{MARK_FORMAT};"
         self._writer.executescript(f"BEGIN IMMEDIATE;\n{schema}\n{indexes}\n{mark}\nCOMMIT;")
         self._writer.execute(f"PRAGMA user_version = {version or SCHEMA_VERSION}")

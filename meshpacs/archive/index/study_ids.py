@@ -1,6 +1,6 @@
-"""The index of Study IDs, which SQLite reads from each study's MessagePack record."""
+"""The indexes of Study IDs and of versions' Patient IDs, which SQLite reads from MessagePack."""
 
-from meshpacs.dataset.attributes import tag_of
+from meshpacs.dataset.attributes import PATIENT_ID, tag_of
 
 STUDY_ID = tag_of("StudyID")
 
@@ -26,3 +26,15 @@ SQLite uses the index only for this very expression, so a changed one needs a ne
 """
 
 STUDY_ID_INDEX = f"CREATE INDEX IF NOT EXISTS studies_study_id ON studies ({STUDY_ID_VALUE});"
+
+VERSION_ID_BYTES = 24
+
+_ID_AT = f"instr(record, x'ce{PATIENT_ID:08x}91') + 6"
+"""SQL: the place of a Patient ID's length. That has two bytes if the first is d9, else one."""
+
+VERSION_ID = (
+    f"hex(substr(record, {_ID_AT} + 1 + (substr(record, {_ID_AT}, 1) = x'd9'), {VERSION_ID_BYTES}))"
+)
+"""SQL: the first bytes of an inactive version's record from its Patient ID onward."""
+
+VERSION_ID_INDEX = f"CREATE INDEX IF NOT EXISTS conflicts_patient_id ON conflicts ({VERSION_ID});"

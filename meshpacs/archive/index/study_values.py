@@ -15,6 +15,7 @@ from typing import NamedTuple
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
 from meshpacs.dataset.attributes import Level, Record
 from meshpacs.query.study_attributes import (
+    Source,
     alternatives,
     first_values,
     precedence,
@@ -198,6 +199,17 @@ def choose_values(con: sqlite3.Connection, study: int) -> Record:
     for place, record in enumerate(alternatives(sources, chosen)):
         con.execute("INSERT INTO alternatives VALUES (?, ?, ?)", (study, place, pack(record)))
     return chosen
+
+
+def patients_in_images(con: sqlite3.Connection, study: int) -> list[Record]:
+    """The different patient attributes in a row's images. Reports and results do not count."""
+    rows = con.execute(
+        "SELECT patient FROM series CROSS JOIN study_values USING (series)"
+        " WHERE study = ? AND precedence < ? AND patient NOT NULL"
+        " GROUP BY patient ORDER BY min(precedence), patient LIMIT ?",
+        (study, f"{Source.RESULT:d}", MAX_SOURCES),
+    )
+    return [unpack(packed) for (packed,) in rows]
 
 
 def instance_values(con: sqlite3.Connection, study: int) -> list[InstanceValues]:

@@ -12,6 +12,7 @@ of two people (`mixed_studies.py`), is two rows. Without a PatientID each study 
 
 Each patient attribute comes from the first instance that has it, the series attributes from the
 series' first instance. The study attributes come from its images (`query/study_attributes.py`).
+Further names and birth dates find the study, too (`patient_alternatives.py`).
 """
 
 import sqlite3
@@ -43,7 +44,12 @@ from meshpacs.dataset.attributes import Level, Record, first_text
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.dataset.person_names import fold_name
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
-from meshpacs.query.mixed_studies import find_strangers, patient_of
+from meshpacs.query.mixed_studies import (
+    NAME_AND_BIRTH_DATE,
+    find_strangers,
+    other_descriptions,
+    patient_of,
+)
 from meshpacs.query.same_person import Ids, compare_records
 from meshpacs.query.study_attributes import study_attributes
 
@@ -338,7 +344,24 @@ def add_to_series(tx: IndexTransaction, header: Header) -> int:
         study_values.write_values(con, series, scope, values)
         if may_change:
             choose_study_attributes(tx, header.study_uid)
+        elif found is not None and values.patient[1:] not in row.record:  # seldom
+            write_patient_alternatives(con, study)
     return series
+
+
+def write_patient_alternatives(con: sqlite3.Connection, study: int) -> None:
+    """Store the names and birth dates of a row's images that differ from its own."""
+    (packed,) = con.execute("SELECT record FROM studies WHERE study = ?", (study,)).fetchone()
+    record = unpack(packed)
+    con.execute("DELETE FROM patient_alternatives WHERE study = ?", (study,))
+    patients = map(patient_of, study_values.patients_in_images(con, study))
+    known = {(_names(record), _date(record, BIRTH_DATE))}
+    for other in other_descriptions(record, patients):
+        if (columns := (_names(other), _date(other, BIRTH_DATE))) not in known:
+            known.add(columns)
+            values = pack({tag: other[tag] for tag in NAME_AND_BIRTH_DATE if tag in other})
+            insert = "INSERT INTO patient_alternatives VALUES (?, ?, ?, ?)"
+            con.execute(insert, (study, *columns, values))
 
 
 def choose_study_attributes(tx: IndexTransaction, study_uid: str) -> None:
@@ -359,6 +382,7 @@ def choose_study_attributes(tx: IndexTransaction, study_uid: str) -> None:
                 "UPDATE studies SET changed = ? WHERE study_uid = ?", (tx.number, study_uid)
             )
             write_sort_keys(con, study, record)
+        write_patient_alternatives(con, study)
 
 
 class _StudyRow(NamedTuple):
@@ -478,23 +502,25 @@ def complete_study(
 
 
 def forget_removed_values(tx: IndexTransaction, study_uid: str) -> None:
-    """Describe the patient and the series of a study with several origins by what is left of it.
+    """Give a study the name and birth date of what is left of it.
 
-    Otherwise one owner's nameless file would go on showing the patient whom the other has erased.
+    With several origins, that holds for all attributes of its patient and its series. Otherwise
+    one owner's nameless file would go on showing the patient whom the other has erased.
     """
-    select = (
-        "SELECT study, record FROM studies JOIN joint_studies USING (study) WHERE study_uid = ?"
-    )
-    for study, packed in tx.con.execute(select, (study_uid,)).fetchall():
+    select = "SELECT study, record, study IN joint_studies FROM studies WHERE study_uid = ?"
+    for study, packed, is_joint in tx.con.execute(select, (study_uid,)).fetchall():
         instances = study_values.instance_values(tx.con, study)
-        first_records: dict[int, bytes] = {}
-        for instance in instances:
-            first_records.setdefault(instance.series, instance.series_record)
-        for series, first in first_records.items():
-            study_values.set_series_record(tx.con, series, first)
         left = study_values.first_patient(instance.patient for instance in instances)
+        tags = frozenset(filter(left.get, NAME_AND_BIRTH_DATE))
+        if is_joint:
+            tags = _present(packed) & PATIENT_TAGS
+            first_records: dict[int, bytes] = {}
+            for instance in instances:
+                first_records.setdefault(instance.series, instance.series_record)
+            for series, first in first_records.items():
+                study_values.set_series_record(tx.con, series, first)
         before = unpack(packed)
-        record = before | {tag: left.get(tag, ()) for tag in _present(packed) & PATIENT_TAGS}
+        record = before | {tag: left.get(tag, ()) for tag in tags}
         if record != before:
             with suppress(sqlite3.IntegrityError):  # another row of the study has that patient
                 _replace_record(tx, study, study_uid, record)
@@ -510,6 +536,7 @@ def _replace_record(tx: IndexTransaction, study: int, study_uid: str, record: Re
          pack(record), study),
     )  # fmt: skip
     write_sort_keys(tx.con, study, record)
+    write_patient_alternatives(tx.con, study)
     if patient != before:
         remove_unused_patient(tx, before)
 

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import PATIENT_NAME
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.search import sorted_page
@@ -191,3 +192,25 @@ async def test_no_way_of_asking_sends_a_withheld_position(clinics, monkeypatch):
     await until(lambda: nord.service.erasures.is_restricted("1.6"))
     await nord.find(replace(query, order=Order("patient", False, ("muster", "1.6"))))
     assert not heard
+
+
+@pytest.mark.parametrize("text", ["Quastelhuber Kathrin", "Kathrin 4711", "kathrin 1970"])
+async def test_a_mended_name_lists_its_study_once_at_another_clinic(tmp_path, text):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        west = await mesh.member("West", through=nord)
+        for n, given in enumerate(["Katrin", "Kathrin"]):
+            sent = small_files.instance(
+                f"1.{n}", series=f"3.{n}", PatientID="4711", PatientBirthDate="19700214",
+                PatientName=f"Quastelhuber^{given}",
+            )  # fmt: skip
+            await west.take_in(tmp_path / given, {"1": sent})
+        search = read_search(text, (), date(2026, 12, 23))
+        result = await find_text(
+            nord.service.finder, search, ALL_STUDIES, None, local_only=False, budget_us=None
+        )
+        for matches in (
+            result.matches,
+            _listed(await _pages(nord, Order("date", descending=True), text)),
+        ):
+            assert [match.record[PATIENT_NAME] for match in matches] == [("Quastelhuber^Kathrin",)]
