@@ -18,7 +18,13 @@ from meshpacs.dataset.attributes import (
     Record,
     stripped_text,
 )
-from meshpacs.query.name_likeness import Likeness, are_variants, compare_parts, likeness
+from meshpacs.query.name_likeness import (
+    Likeness,
+    are_variants,
+    compare_parts,
+    is_full_name,
+    likeness,
+)
 from meshpacs.query.naming import BIRTH_DATE, birth_day
 
 
@@ -223,6 +229,33 @@ def alike_names(one: Patient, other: Patient) -> int:
     return compare_parts(one.patient_name, other.patient_name).alike
 
 
+def may_have_wrong_birth_date(one: Patient, other: Patient) -> bool:
+    """Whether two patients have one full name, and a birth date is unknown or nearly equal.
+
+    Such patients are only offered to staff, too.
+    """
+    names = one.patient_name, other.patient_name
+    if likeness(*names) not in _AGREEING or not all(map(is_full_name, names)):
+        return False
+    births = _births(one.birth_date, other.birth_date)
+    if births is _Births.DIFFERENT:
+        return _are_near_dates(_digits(one.birth_date), _digits(other.birth_date))
+    return births is not _Births.EQUAL
+
+
+def _are_near_dates(one: str, other: str) -> bool:
+    """Whether two dates differ by a day, in one digit, or by swapped digits or day and month."""
+    places = [at for at in range(len(one)) if one[at] != other[at]]
+    at = places[0]
+    with_swapped_digits = one[:at] + one[at : at + 2][::-1] + one[at + 2 :]
+    with_swapped_parts = one[:4] + one[6:] + one[4:6]
+    return (
+        len(places) == 1
+        or other in (with_swapped_digits, with_swapped_parts)
+        or abs((birth_day(one) or 0) - (birth_day(other) or 0)) == 1
+    )
+
+
 def contradicts(one: Patient, other: Patient) -> bool:
     """Whether two patients with one ID are not probably one person.
 
@@ -259,8 +292,12 @@ def _demographics(record: Record) -> Demographics:
     )
 
 
+def _digits(birth_date: str) -> str:
+    return re.sub("[-./]", "", birth_date)[:8]
+
+
 def _births(one: str, other: str) -> _Births:
-    days = [day for text in (one, other) if (day := birth_day(re.sub("[-./]", "", text)[:8]))]
+    days = [day for text in (one, other) if (day := birth_day(_digits(text)))]
     are_equal = len(days) == 2 and days[0] == days[1]
     if any(day <= UNKNOWN_DATE.toordinal() for day in days):
         return _Births.SAME_PLACEHOLDER if are_equal else _Births.PLACEHOLDER

@@ -10,6 +10,7 @@ from meshpacs.query.same_person import (
     alike_names,
     compare,
     compare_records,
+    may_have_wrong_birth_date,
 )
 from tests.patient_pairs import PAIRS, each_pair, keywords
 
@@ -136,3 +137,16 @@ def test_names_are_alike_only_by_real_words_and_with_one_birth_date(one, other, 
     one, other = (EVA._replace(patient_name=name) for name in (one, other))
     assert alike_names(one, other) == alike_names(other, one) == alike
     assert alike_names(one, other._replace(birth_date="19700215")) == 0
+
+
+@pytest.mark.parametrize(
+    ("name", "born", "is_offered"),
+    [("Müller^Eva", "", True), ("MUELLER^EVA MARIA", "19000101", True),
+     ("Müller^Eva", "19790209", True), ("Müller^Eva", "19070209", True),
+     ("Müller^Eva", "19700902", True), ("Müller^Eva", "1970.02.10", True),
+     ("Müller^Eva", "19700209", False), ("Müller^Eva", "19710309", False),
+     ("Müller^Ida", "", False), ("Müller^E.", "", False)],
+)  # fmt: skip
+def test_a_full_name_is_offered_if_its_birth_date_is_unknown_or_near(name, born, is_offered):
+    pair = Demographics("Müller^Eva", "19700209"), Demographics(name, born)
+    assert may_have_wrong_birth_date(*pair) == may_have_wrong_birth_date(*pair[::-1]) == is_offered

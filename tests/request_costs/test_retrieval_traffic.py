@@ -94,6 +94,6 @@ async def test_matching_adds_one_query_to_a_c_find_and_none_to_a_timeline(tmp_pa
 
         for is_on, of_c_find in ((False, 1), (True, 2)):
             await nord.service.change_settings({"priors.matching": is_on})
-            assert await queries(find_timeline(nord.service.patients, "1.1")) == 2
+            assert await queries(find_timeline(nord.service.patients, "1.1")) == 3
             for level in (Level.STUDY, Level.IMAGE):
                 assert await queries(clinics.find("PatientID=7", level=level)) == of_c_find

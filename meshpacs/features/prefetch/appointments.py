@@ -91,7 +91,7 @@ async def select_priors(
     Raises:
         MeshError: the mesh cannot be asked just now. No plan has changed.
     """
-    timelines = await find_timelines(patients, [plan.person for plan in plans])
+    timelines = await find_timelines(patients, [plan.person for plan in plans], by_name=False)
     candidates = [
         {
             study_uid_of(match): match

@@ -518,7 +518,7 @@ class PatientCorrections(Component):
         self, rows: Collection[Match], values: Mapping[int, str], *, local_only: bool
     ) -> list[Match]:
         """The other studies with the Patient IDs that these get, if their patient changes."""
-        if not values.keys() & PERSON_TAGS:
+        if not values.keys() & (PERSON_TAGS - {SEX}):
             return []
         studies = set(map(study_uid_of, rows))
         others: list[Match] = []

@@ -153,7 +153,7 @@ class IdentityNotes(Component):
         found = []
         for signed in notes.about(store.digest(study_uid), Act.CORRECT):
             rule = read_rule(store.unseal(study_uid, signed.note.sealed) or b"")
-            if rule and not rule.scope and rule.values.keys() & {*PERSON_TAGS, SEX}:
+            if rule and not rule.scope and rule.values.keys() & PERSON_TAGS:
                 ends = notes.ends(signed)
                 last: Digest = min((end.digest for end in ends), default=signed.digest)
                 found.append(

@@ -346,14 +346,16 @@ class PatientLinks:
     def person(self, study: Match) -> Person:
         """The patient of a study, with the links and rejections that staff have decided on."""
         own = patient_in(study.record)
-        linked = tuple(other for _, other in self.links_of(own))
+        links = self.links_of(own)
+        linked = tuple(other for _, other in links)
         rejected = (pair[1:] for patient in (own, *linked) for pair in self.rejections_of(patient))
         certain = self._read().links_of(own, only_certain=True) if linked else []
         confirmed = [other for _, other in certain]
         doubtful = frozenset(linked).difference(confirmed)
         # This adds links between twins.
         linked += tuple(patient for patient in confirmed if patient not in linked)
-        return Person(study, linked, tuple(rejected), doubtful=doubtful)
+        judged = tuple(patient for link, _ in links for patient in link.patients or ())
+        return Person(study, linked, tuple(rejected), doubtful=doubtful, judged=judged)
 
     def links_of(self, patient: StudyPatient) -> list[tuple[PatientLink, Known]]:
         """The links from a patient to others, direct or indirect, each with the other patient."""

@@ -23,7 +23,7 @@ from meshpacs.dataset.attributes import (
     PATIENT_ID,
     STUDY_INSTANCE_UID,
     Level,
-    tag_of,
+    Record,
 )
 from meshpacs.node.patients.patient_links import NewDecision, PatientLinks
 from meshpacs.node.patients.person import (
@@ -32,6 +32,7 @@ from meshpacs.node.patients.person import (
     Person,
     are_identical,
     are_one_person,
+    are_twins,
     describe_person,
     is_meant,
     patient_id_in,
@@ -130,6 +131,8 @@ class Patients(Component):
     """Returns the names with which queries get these patients' studies from separate practices."""
     granted: Callable[[Collection[StudyPatient]], tuple[NamedPatient, ...]] = lambda _patients: ()
     """Like `name`, but only for the patients whom this clinic has named already."""
+    has_separate_practices: Callable[[], bool] = lambda: True
+    """Returns whether some member limits which clinics may read its studies."""
     is_matching_on: Callable[[], bool] = lambda: False
     """Returns the setting `priors.matching`."""
 
@@ -162,7 +165,8 @@ class Patients(Component):
             return person
         bare = self.person(replace(match, record=match.record | {ISSUER_OF_PATIENT_ID: ()}))
         linked = (*person.linked, bare.patient, *bare.linked)
-        return Person(match, linked, (*person.rejected, *bare.rejected))
+        rejected = (*person.rejected, *bare.rejected)
+        return Person(match, linked, rejected, judged=(*person.judged, *bare.judged))
 
     async def people_in(self, study_uid: str, *, everywhere: bool = False) -> list[Person]:
         """The patients of a study: normally one. If it is here, only `everywhere` asks others."""
@@ -752,7 +756,7 @@ class Patients(Component):
 
 
 def _query(*keys: tuple[int, tuple[str, ...]]) -> Query:
-    tags = PERSON_TAGS | {STUDY_INSTANCE_UID, STUDY_DATE, STUDY_TIME, tag_of("PatientSex")}
+    tags = PERSON_TAGS | {STUDY_INSTANCE_UID, STUDY_DATE, STUDY_TIME}
     return Query(Level.STUDY, tuple(sorted(keys)), returns=tuple(sorted(tags)))
 
 
@@ -770,9 +774,19 @@ def may_be(found: PatientId, wanted: PatientId) -> bool:
 def _patients(found: Iterable[Match], decisions: PatientLinks) -> tuple[PatientView, ...]:
     """One view for each person with a Patient ID and an issuer, as their first study names them."""
     studies: dict[StudyPatient, int] = {}
-    for patient in (patient_in(match.record) for match in found):
+    records: dict[StudyPatient, Record] = {}
+    for match in found:
+        patient = patient_in(match.record)
+        records.setdefault(patient, match.record)
         if patient.number and patient.issuer:
-            probable = (other for other in studies if compare(other, patient).is_probable)
+            probable = (
+                other
+                for other in studies
+                if compare(other, patient).is_probable
+                and (
+                    not are_twins(records[other], match.record) or decisions.between(other, patient)
+                )
+            )
             first = next(
                 (other for other in probable if decisions.between(other, patient) is not False),
                 patient,

@@ -3,12 +3,15 @@
 It adds the decisions of staff to the comparison of `query/same_person.py`. A study is certainly of
 a person if the comparison makes that probable, or staff have confirmed it. Other studies with this
 Patient ID and issuer, and those with this birth date and nearly this name, are possibly of this
-person. A patient with this birth date and only one of the two names is merely similar.
+person. A patient with this birth date and only one of the two names is merely similar, and so is
+one with this full name whose birth date is missing or nearly equal. A given name that seems
+mistyped is a twin's if the sexes differ.
 
 Within one study, instances whose patients differ only in the issuer are of one person.
 """
 
 from collections.abc import Iterable
+from itertools import combinations
 
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
@@ -30,12 +33,20 @@ from meshpacs.query.matching import matches, universal
 from meshpacs.query.merge import Match
 from meshpacs.query.name_likeness import Nearness, compare_parts, is_full_name
 from meshpacs.query.query import Query, Rules
-from meshpacs.query.same_person import Ids, Patient, Reason, alike_names, compare
+from meshpacs.query.same_person import (
+    Ids,
+    Patient,
+    Reason,
+    alike_names,
+    compare,
+    compare_records,
+    may_have_wrong_birth_date,
+)
 
 BIRTH_DATE = tag_of("PatientBirthDate")
 SEX = tag_of("PatientSex")
 
-PERSON_TAGS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
+PERSON_TAGS = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE, SEX})
 
 Known = StudyPatient | PatientId
 """A patient as a link names them. A link of release 0.2.0 has only the Patient ID."""
@@ -126,6 +137,14 @@ def may_be_twins(one: Known, other: Known) -> bool:
     return compare(one, other) is Reason.GIVEN_NAME
 
 
+def are_twins(one: Record, other: Record) -> bool:
+    """Whether the patients of two records have nearly one given name, but differ in sex."""
+    return (
+        sexes_differ(one, other)
+        and compare_records(one, other, Ids.LINKED) is Reason.MISTYPED_GIVEN_NAME
+    )
+
+
 def is_meant(patient: StudyPatient, meant: StudyPatient, instead_of: StudyPatient) -> bool:
     """Of two patients that staff have judged, whether this one is `meant` and not the other."""
     return are_identical(patient, meant) or (
@@ -146,6 +165,8 @@ class Person(Frozen):
     """The person's further names, once `Patients.with_all_names` has looked for them."""
     doubtful: frozenset[Known] = frozenset()
     """Those of `linked` that may be a twin, or unidentified. Their priors are only possible."""
+    judged: tuple[StudyPatient, ...] = ()
+    """The patients at both ends of the links, as staff have seen them."""
 
     @property
     def patient(self) -> StudyPatient:
@@ -179,7 +200,7 @@ class Person(Frozen):
             return Relation.SAME
         if self.rejects(other):
             return Relation.REJECTED
-        if (
+        if not self.has_twin_in(match) and (
             compare(own, other).is_probable
             or self.is_linked_with(other)
             or self._is_of_same_clinic(match)
@@ -193,10 +214,19 @@ class Person(Frozen):
         alike = max(alike_names(patient, other) for patient in self.described)
         if has_own_id or is_namesake or alike == 2:
             return Relation.POSSIBLE
-        return (
-            Relation.SIMILAR
-            if alike and not sexes_differ(self.study.record, match.record)
-            else Relation.OTHER
+        if sexes_differ(self.study.record, match.record):
+            return Relation.OTHER
+        if alike or any(may_have_wrong_birth_date(patient, other) for patient in self.described):
+            return Relation.SIMILAR
+        return Relation.OTHER
+
+    def has_twin_in(self, match: Match) -> bool:
+        """Whether a match is a twin's by `are_twins`, and staff have not linked both names."""
+        if not are_twins(self.study.record, match.record):
+            return False
+        return not all(
+            any(are_same_name(patient.patient_name, end.patient_name) for end in self.judged)
+            for patient in (self.patient, patient_in(match.record))
         )
 
     def comparison(self, match: Match) -> Comparison:
@@ -265,6 +295,9 @@ def are_one_person(people: Iterable[Person]) -> bool:
             and compare(one.patient, other.patient, Ids.ONE_ISSUER).is_probable
         )
 
+    # A third spelling without a sex may fit both twins.
+    if any(one.has_twin_in(other.study) for one, other in combinations(different, 2)):
+        return False
     return not different or any(
         all(is_same(one, other) for other in different) for one in different
     )

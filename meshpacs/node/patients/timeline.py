@@ -1,7 +1,7 @@
 """The timeline of a patient: the studies at all clinics that are, or may be, this person's."""
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 import trio
@@ -13,22 +13,33 @@ from meshpacs.common.limits import MAX_NAMED_PATIENTS, MAX_VALUE_CHARACTERS, MAX
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, stripped_text, tag_of
+from meshpacs.dataset.person_names import TRANSLITERATED, fold_groups, spellings, umlaut_spellings
 from meshpacs.node.patients.matching_priors import matching_priors
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
     PERSON_TAGS,
-    SEX,
     Person,
     patient_in,
     study_uid_of,
 )
 from meshpacs.node.patients.views import NotAsked, PriorView, Relation, StudyPatient, Unsought
 from meshpacs.query.merge import Match, QueryResult
+from meshpacs.query.mixed_studies import is_mixed
+from meshpacs.query.name_likeness import MAX_CHARACTERS, is_full_name
 from meshpacs.query.naming import is_distinct
 from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import Absence, NamedPatient, Query, Status
-from meshpacs.query.typed_search import name_key
+from meshpacs.query.typed_names import name_key
+
+_CLOSEST = Relation.REJECTED, Relation.SAME, Relation.POSSIBLE, Relation.SIMILAR, Relation.OTHER
+"""If a study has several relations by its several names, the first of these counts."""
+
+NAMES_PER_QUERY = 256
+"""With many more values in its key, a member would read its whole archive."""
+
+_FIRST_NAMES = re.compile(r"[^^*?]+\^[^^*? -]+|[^^*?]+$")
+"""The family name and the first given name in a folded group, or all of it if it has one field."""
 
 
 class Timeline(Frozen):
@@ -121,14 +132,20 @@ async def find_timeline(patients: Patients, study_uid: str, *, is_asked: bool = 
 
 
 async def find_timelines(
-    patients: Patients, people: Sequence[Person], not_asked: NotAsked | None = None
+    patients: Patients,
+    people: Sequence[Person],
+    not_asked: NotAsked | None = None,
+    *,
+    by_name: bool = True,
 ) -> list[Timeline]:
     """The timelines of several people, with the same few queries.
 
     Members are asked by Patient ID and by birth date, and names are compared here. So all spellings
-    are found. Separate practices also get the names.
+    are found. Separate practices also get the names. `by_name` also asks for the full names, which
+    finds similar patients whose birth date is missing or mistyped.
     """
-    return await _find_timelines(patients, await patients.with_all_names(people), not_asked)
+    people = await patients.with_all_names(people)
+    return await _find_timelines(patients, people, not_asked, by_name=by_name)
 
 
 async def _find_timelines(
@@ -137,6 +154,7 @@ async def _find_timelines(
     not_asked: NotAsked | None,
     *,
     is_asked: bool = False,
+    by_name: bool = True,
 ) -> list[Timeline]:
     """Search for these people's studies, and judge each study's relation to each of them.
 
@@ -144,10 +162,12 @@ async def _find_timelines(
     searched. `is_asked` says that a user has asked for the priors, which overrules a restriction.
     """
     described = [patient for person in people for patient in person.described]
-    spellings = {(patient.patient_name, patient.birth_date) for patient in described}
-    if len(spellings) > MAX_NAMED_PATIENTS and len(people) > 1:  # too many for one query
+    different = {(patient.patient_name, patient.birth_date) for patient in described}
+    if len(different) > MAX_NAMED_PATIENTS and len(people) > 1:  # too many for one query
         half = len(people) // 2
-        find = partial(_find_timelines, patients, not_asked=not_asked, is_asked=is_asked)
+        find = partial(
+            _find_timelines, patients, not_asked=not_asked, is_asked=is_asked, by_name=by_name
+        )
         return await find(people[:half]) + await find(people[half:])
     unasked = not_asked.clinics if not_asked else ()
     local_only = bool(unasked)
@@ -155,7 +175,15 @@ async def _find_timelines(
         names = patients.granted(described)
     else:  # this gives the clinic a grant for each name, within the daily limit
         names = await patients.name(described, is_asked=is_asked)
-    results = await _search_all(patients, people, names, local_only=local_only)
+    queries = [(query, local_only) for query in _queries(people)]
+    if by_name:
+        # Between separate practices, and if nobody may be named, a key must reveal no further name.
+        is_limited = not_asked is not None or patients.has_separate_practices()
+        all_names = {patient.patient_name for patient in described}
+        public = {patient.name for patient in names} if is_limited else all_names
+        queries += ((query, local_only) for query in _name_queries(public))
+        queries += ((query, True) for query in _name_queries(all_names - public))
+    results = await _search_all(patients, people, queries, names)
     by_key = _studies_by_key(results)
     answers = _answers(results, unasked)
 
@@ -164,7 +192,8 @@ async def _find_timelines(
     timelines = []
     for person in people:
         # A study can be found by several keys.
-        candidates = {id(m): m for key in _keys_of(person) for m in by_key.get(key, ())}.values()
+        keys = *_keys_of(person), *(key for one in person.described for key in _name_keys(one))
+        candidates = {id(m): m for key in keys for m in by_key.get(key, ())}.values()
         timeline = Timeline(
             person,
             _related_studies(person, candidates),
@@ -188,36 +217,38 @@ async def _find_timelines(
 async def _search_all(
     patients: Patients,
     people: Sequence[Person],
+    queries: Iterable[tuple[Query, bool]],
     names: tuple[NamedPatient, ...],
-    *,
-    local_only: bool,
 ) -> list[QueryResult]:
-    """Send all queries for these people's studies at once."""
-    results: list[QueryResult] = []
+    """Send all queries for these people's studies at once. Each says if it is only local."""
+    results: dict[int, QueryResult] = {}
 
-    async def search(query: Query) -> None:
-        results.append(await _search(patients, query, people, local_only=local_only))
+    async def search(place: int, query: Query, local_only: bool) -> None:
+        found = await _search(patients, query, people, local_only=local_only)
+        if found.truncated and attributes.PATIENT_NAME in dict(query.keys):
+            found = replace(found, report=None)  # too many namesakes are no gap in the priors
+        results[place] = found
 
     try:
         async with trio.open_nursery() as nursery:
-            for query in _queries(people):
+            for place, (query, local_only) in enumerate(queries):
                 order = replace(NEWEST_FIRST, count=query.limit)  # its rows say what is reported
-                nursery.start_soon(search, replace(query, named=names, order=order))
+                nursery.start_soon(
+                    search, place, replace(query, named=names, order=order), local_only
+                )
     except ExceptionGroup as group:
         raise fault_within(group) or group from None
-    return results
+    return [results[place] for place in sorted(results)]
 
 
 def _studies_by_key(results: Sequence[QueryResult]) -> dict[tuple[int, str], list[Match]]:
     """The found studies under each of their `_keys`, once for each of their patients."""
-    found = {
-        (study_uid_of(match), patient_in(match.record)): match
-        for result in results
-        for match in result.matches
-    }
+    found: dict[tuple[str, StudyPatient], Match] = {}
+    for match in (match for result in results for match in result.matches):
+        found.setdefault((study_uid_of(match), patient_in(match.record)), match)
     by_key: dict[tuple[int, str], list[Match]] = {}
     for (_, patient), match in found.items():
-        for key in _keys(patient):
+        for key in (*_keys(patient), *_name_keys(patient)):
             by_key.setdefault(key, []).append(match)
     return by_key
 
@@ -259,8 +290,14 @@ def _related_studies(
     newest_first = sorted(
         found, key=lambda match: (moment_of(match.record), study_uid_of(match)), reverse=True
     )
-    judged = ((match, person.relation(match)) for match in newest_first)
-    return tuple((match, relation) for match, relation in judged if relation is not Relation.OTHER)
+    # Two queries can find one study by different names or birth dates in its images.
+    best: dict[object, tuple[Match, Relation]] = {}
+    for match in newest_first:
+        patient = patient_in(match.record)
+        key = study_uid_of(match), patient if is_mixed(match.patients) else patient.patient_id
+        judged = match, person.relation(match)
+        best[key] = min(best.get(key, judged), judged, key=lambda pair: _CLOSEST.index(pair[1]))
+    return tuple(pair for pair in best.values() if pair[1] is not Relation.OTHER)
 
 
 async def _matched_by(
@@ -286,7 +323,7 @@ async def with_birth_dates_of(
     """The studies with these people's birth dates. Only names that have a grant are sent."""
     sought = [person.patient for person in people]
     dates = tuple(sorted({patient.birth_date for patient in sought}))
-    returns = tuple(sorted({*PERSON_TAGS, SEX, attributes.STUDY_INSTANCE_UID}))
+    returns = tuple(sorted({*PERSON_TAGS, attributes.STUDY_INSTANCE_UID}))
     named = () if local_only else patients.granted(sought)
     query = Query(Level.STUDY, ((BIRTH_DATE, dates),), returns, named=named)
     return (await _search(patients, query, people, local_only=local_only)).matches
@@ -373,3 +410,26 @@ def _queries(people: Sequence[Person]) -> Iterator[Query]:
     for tag, values in by_tag.items():
         for at in range(0, len(values), MAX_VALUES_PER_KEY):
             yield Query(Level.STUDY, ((tag, tuple(values[at : at + MAX_VALUES_PER_KEY])),))
+
+
+def _first_names(name: str) -> list[str]:
+    """The `_FIRST_NAMES` of each group of a full name."""
+    groups = fold_groups(name) if len(name) <= MAX_CHARACTERS and is_full_name(name) else ()
+    return [found[0] for found in map(_FIRST_NAMES.match, groups) if found]
+
+
+def _name_keys(patient: StudyPatient) -> list[tuple[int, str]]:
+    """Like `_keys`, for a patient's name in any spelling of its umlauts."""
+    names = _first_names(patient.patient_name)
+    return [(attributes.PATIENT_NAME, TRANSLITERATED.sub("", name)) for name in names]
+
+
+def _name_queries(names: Iterable[str]) -> Iterator[Query]:
+    """The queries for the studies with these full names, also with further given names."""
+    beginnings = (
+        first for name in names for text in spellings(name) for first in _first_names(text)
+    )
+    values = sorted({f"{text}*" for first in beginnings for text in umlaut_spellings(first)})
+    for at in range(0, len(values), NAMES_PER_QUERY):
+        key = attributes.PATIENT_NAME, tuple(values[at : at + NAMES_PER_QUERY])
+        yield Query(Level.STUDY, (key,))

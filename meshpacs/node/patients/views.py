@@ -31,7 +31,10 @@ class Relation(StrEnum):
     POSSIBLE = "possible"
     """Staff must confirm or reject the match."""
     SIMILAR = "similar"
-    """The birth date and one name fit, as after a marriage. Staff may decide, but need not."""
+    """The birth date and one name fit, as after a marriage, or the name and nearly the birth date.
+
+    Staff may decide, but need not.
+    """
     REJECTED = "rejected"
     OTHER = "other"
 

@@ -74,8 +74,9 @@ async def test_one_number_of_two_issuers_is_two_people(tmp_path):
         ("K-8", "", "Jurgen Muller", "19700101", "possible"),
         ("", "", "Müller-Roth^Jürgen^^Dr.", "19700101", "possible"),
         ("K-8", "SUED", "Müller^Jörg", "19700101", "similar"),  # a twin
-        ("K-8", "SUED", "Müller^Jürgen", "19700102", "other"),
-        ("K-8", "SUED", "Müller^Jürgen", "", "other"),
+        ("K-8", "SUED", "Müller^Jürgen", "19700102", "similar"),
+        ("K-8", "SUED", "Müller^Jürgen", "", "similar"),
+        ("K-8", "SUED", "Müller^Jürgen", "19551103", "other"),
     ],
 )
 def test_an_equal_id_is_certain_only_with_the_name_or_the_birth_date(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshpacs.node.patients.person import SEX, Person, record_of
+from meshpacs.node.patients.person import SEX, Person, are_one_person, record_of
 from meshpacs.query.merge import Match
 from meshpacs.query.same_person import Demographics
 
@@ -39,5 +39,22 @@ def test_near_names_are_offered_with_their_differences(
 
 @pytest.mark.parametrize("born", ["19000101", "00000000", ""])
 @pytest.mark.parametrize("name", ["Meier^Daniela", "Meyer^Daniela", "Roth^Daniela"])
-def test_without_a_real_birth_date_nobody_is_offered(name, born):
-    assert Person(study("Meier^Daniela", "7", born)).relation(study(name, born=born)) == "other"
+def test_without_a_real_birth_date_only_the_full_name_is_offered(name, born):
+    relation = Person(study("Meier^Daniela", "7", born)).relation(study(name, born=born))
+    assert relation == ("similar" if name == "Meier^Daniela" else "other")
+
+
+@pytest.mark.parametrize(
+    ("name", "sex", "is_one"),
+    [("Meier^Daniel", "M", False), ("Meier^Daniel", "F", True), ("Meier^Daniel", "", True),
+     ("Meier^Daniela", "M", True)],
+)  # fmt: skip
+def test_nearly_one_given_name_is_a_twins_if_the_sexes_differ(name, sex, is_one):
+    people = Person(study("Meier^Daniela", sex="F")), Person(study(name, sex=sex))
+    assert people[0].relation(people[1].study) == ("same" if is_one else "possible")
+    assert are_one_person(people) == is_one
+
+
+def test_a_spelling_without_a_sex_does_not_join_twins():
+    described = ("Meier^Danila", ""), ("Meier^Daniel", "M"), ("Meier^Daniela", "F")
+    assert not are_one_person(Person(study(name, sex=sex)) for name, sex in described)

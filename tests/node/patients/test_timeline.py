@@ -3,9 +3,11 @@
 import pytest
 
 from meshpacs.common.errors import Unavailable
+from meshpacs.dataset.attributes import PATIENT_NAME
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
+from tests.dataset.small_files import instance
 from tests.features.practice_software.results.practice import image
 from tests.node.rejections.sent_files import send
 from tests.node.whole_nodes import local_mesh
@@ -89,3 +91,65 @@ async def test_a_prior_is_as_certain_as_the_manual_says(tmp_path, pair):
         await send(nord, image("1.2", **keywords(pair.other)))
         expected = {"certain": "same", "no": None}.get(pair.prior, pair.prior)
         assert (await relations(nord, "1.1")).get("1.2") == expected
+
+
+def born(name, day, sex=""):
+    return {"PatientName": name, "PatientBirthDate": day, "PatientSex": sex}
+
+
+async def test_a_namesake_with_a_missing_or_mistyped_birth_date_is_similar(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        await nord.take_in(tmp_path / "n", {"1": file("1.1", "7", born("Müller^Eva", "19700219"))})
+        priors = {
+            "2": born("MUELLER^EVA MARIA", ""),
+            "3": born("Müller^Eva", "19700220"),
+            "4": born("Müller^Eva", "19551103"),
+            "5": born("Müller^Evamarie", ""),
+        }
+        await sued.take_in(tmp_path / "s", {n: file(f"1.{n}", n, p) for n, p in priors.items()})
+        assert await relations(nord, "1.1") == {"1.1": "same", "1.2": "similar", "1.3": "similar"}
+
+
+async def test_separate_practices_get_no_name_that_may_not_be_named(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        files = {n: file(f"1.{n}", n, born("Muster^Eva", "")) for n in "12"}
+        await nord.take_in(tmp_path / "n", files)
+        patients = nord.service.patients
+        search, sent = patients.search, []
+
+        async def noted(query, *, local_only=False):
+            sent.extend(() if local_only else dict(query.keys))
+            return await search(query, local_only=local_only)
+
+        patients.search, patients.has_separate_practices = noted, lambda: True
+        assert await relations(nord, "1.1") == {"1.1": "same", "1.2": "similar"}
+        assert sent
+        assert PATIENT_NAME not in sent
+
+
+async def test_a_study_with_a_mended_birth_date_is_listed_once(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        for uid, number, day in ("1.1", "7", "14"), ("1.2", "8", "15"), ("1.2", "8", "14"):
+            patient = born("Muster^Eva", f"197002{day}") | {"PatientID": number}
+            sent = instance(f"{uid}.{day}.1", study=uid, series=f"{uid}.{day}", **patient)
+            await nord.take_in(tmp_path / f"{uid}{day}", {"1": sent})
+        timeline = await find_timeline(nord.service.patients, "1.1")
+        assert sorted(relation for _, relation in timeline.studies) == ["possible", "same"]
+
+
+async def test_twins_of_different_sex_are_two_people_until_staff_link_these_two(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        boy, girl = born("Roth^Daniel", "20150305", "M"), born("Roth^Daniela", "20150305", "F")
+        files = file("1.1", "7", boy), file("1.2", "7", girl), file("1.3", "8", boy)
+        await nord.take_in(tmp_path / "n", dict(zip("123", files, strict=True)))
+        patients = nord.service.patients
+        await patients.decide("1.1", "1.3", "eva", same=True)
+        assert await relations(nord, "1.2") == {"1.1": "possible", "1.2": "same", "1.3": "possible"}
+        await patients.decide("1.1", "1.2", "eva", same=True)
+        assert (await relations(nord, "1.2"))["1.1"] == "same"
+        assert (await relations(nord, "1.1"))["1.2"] == "same"

@@ -11,7 +11,7 @@ from meshpacs.dataset.attributes import (
     Record,
     stripped_text,
 )
-from meshpacs.node.patients.person import patient_in
+from meshpacs.node.patients.person import are_twins, patient_in
 from meshpacs.node.service import NodeService
 from meshpacs.query.mixed_studies import Decision, patient_of
 from meshpacs.query.name_likeness import Likeness, compare_parts, likeness
@@ -39,25 +39,28 @@ class Doubt(Frozen):
 
 def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
     """The doubts about the studies that this clinic owns. For a worker thread."""
-    by_id: dict[str, dict[Demographics, str]] = {}
+    by_id: dict[str, dict[Demographics, Record]] = {}
     for record in node.context.archive.studies_with_shared_id(*_recent_days(node)):
         uid = stripped_text(record, STUDY_INSTANCE_UID)
         patient = patient_of(record)
         has_own_id = stripped_text(record, ISSUER_OF_PATIENT_ID) in ("", node.patients.own_issuer)
         if has_own_id and node.ownership.owns(uid):
-            by_id.setdefault(patient.number, {})[patient] = uid
+            by_id.setdefault(patient.number, {})[patient] = record
     for newest in by_id.values():
         for one, other in combinations(newest, 2):
             is_undecided = node.patients.links.decision(one, other) is Decision.NONE
-            if is_undecided and newest[one] != newest[other] and contradicts(one, other):
+            records = newest[one], newest[other]
+            first, second = (stripped_text(record, STUDY_INSTANCE_UID) for record in records)
+            is_doubtful = contradicts(one, other) or are_twins(*records)
+            if is_undecided and first != second and is_doubtful:
                 may_be_same = not compare(one, other, Ids.ONE_ISSUER).is_other
-                yield Doubt((newest[one], newest[other]), may_be_same)
+                yield Doubt((first, second), may_be_same)
 
 
 def studies_with_changed_patient(node: NodeService) -> list[str]:
     """The own studies in which the name or birth date changes. For a worker thread.
 
-    A search finds a study only by the values that came first, which are often the wrong ones.
+    A list shows a study with the values that came first, which are often the wrong ones.
     """
     rows = node.context.archive.studies_with_other_values(*_recent_days(node))
     uids = {uid for uid, study, images in rows if _has_changed(study, images)}
