@@ -20,9 +20,9 @@ from meshpacs.archive.index.instance_header import scan
 from meshpacs.archive.index.stored_corrections import (
     Correction,
     Rule,
+    applied_correction,
     find_rule,
     pack_correction,
-    stored_correction,
 )
 from meshpacs.archive.unreadable import is_store_down
 from meshpacs.common.errors import MeshError, Reason, Refused
@@ -121,7 +121,7 @@ class Metadata(Component):
         """
         with self._storage.index.reading() as con:
             entries = index_reader.entries(con, study_uid, series_uid=series_uid)
-            correction = stored_correction(con, study_uid)
+            correction = applied_correction(con, study_uid)
             state = self._state(entries, correction)
             row = con.execute(
                 "SELECT metadata FROM series_metadata WHERE series_uid = ? AND state = ?",
@@ -145,7 +145,7 @@ class Metadata(Component):
     def of_instances(self, study_uid: str, entries: Sequence[InstanceEntry]) -> SeriesMetadata:
         """The metadata of some visible instances of a study."""
         with self._storage.index.reading() as con:
-            correction = stored_correction(con, study_uid)
+            correction = applied_correction(con, study_uid)
         return self._write(entries, correction)
 
     def _state(self, entries: Sequence[InstanceEntry], correction: Correction) -> bytes:

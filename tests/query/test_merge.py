@@ -7,7 +7,7 @@ import pytest
 from meshpacs.common.ids import Digest, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState, study_root
 from meshpacs.dataset.attributes import Level, Record, Value, attribute_by_keyword
-from meshpacs.query.merge import Match, QueryResult, merge, needs_holdings
+from meshpacs.query.merge import Match, QueryResult, holders_in_order, merge, needs_holdings
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import (
     Absence,
@@ -593,3 +593,32 @@ def test_only_all_owners_of_a_whole_study_waive_its_report(owned, need, more, me
     }
     (match,) = merge(Level.STUDY, rows, {(ANNA, "1.2"): CT, (BERT, "1.2"): (*CT, *more)})
     assert match.needs_report is merged
+
+
+@pytest.mark.parametrize(("listed", "first"), [(None, ANNA), ("7", ANNA), ("4711", BERT)])
+def test_a_list_and_a_fetch_prefer_the_same_owners_version(listed, first):
+    person = {"PatientName": "Muster^Anna", "PatientBirthDate": "19700214"}
+    rows = {
+        ANNA: (study(*CT, PatientID="7", **person),),
+        BERT: (study(*CT, PatientID="4711", **person),),
+        CARL: (),
+    }
+    (match,) = merge(Level.STUDY, rows, {}, None, CARL, lambda _: listed)
+    assert match.record[tag("PatientID")] == rows[first][0].record[tag("PatientID")]
+    assert holders_in_order(rows, lambda _: listed)[0] == first
+
+
+@pytest.mark.parametrize(("name", "shown"), [("Muster^Anna", "4711"), ("Brenz^Olga", "7")])
+def test_a_series_that_only_the_other_owner_has_is_listed_with_the_askers_patient(name, shown):
+    def series(uid, number, name):
+        keys = record(StudyInstanceUID="1.2", SeriesInstanceUID=uid)
+        patient = record(PatientID=number, PatientName=name, PatientBirthDate="19700214")
+        return Row(keys | patient, (state("1.2", *CT),))
+
+    rows = {
+        ANNA: (series("1.1", "4711", "Muster^Anna"),),
+        BERT: (series("1.1", "7", name), series("1.3", "7", name)),
+    }
+    matches = merge(Level.SERIES, rows, {}, None, ANNA)
+    (late,) = (m for m in matches if values(m, "SeriesInstanceUID") == [("1.3",)])
+    assert values(late, "PatientID") == [(shown,)]

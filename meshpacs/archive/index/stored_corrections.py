@@ -5,6 +5,8 @@ to instances that have exactly the old values, among them Patient's Name and Pat
 of another patient that is added to the study is never shown under the wrong name.
 
 The files stay as they were received, so a correction can be withdrawn.
+
+An owner of a co-owned study applies one more rule after these, `OwnPatient`. It is never signed.
 """
 
 import re
@@ -14,7 +16,7 @@ from functools import lru_cache
 
 import msgpack
 
-from meshpacs.archive.index.instance_header import WANTED, Header, header_of, scan
+from meshpacs.archive.index.instance_header import WANTED, Header, header_of, pack, scan, unpack
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.structs import Frozen, replace
@@ -32,12 +34,16 @@ from meshpacs.dataset.byte_stream import FileWindow, memory_reader
 from meshpacs.dataset.header_scanner import HeaderScanner
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.query.mixed_studies import is_mixed, patient_of
+from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding import corrections
-from meshpacs.transcoding.relabelling import Label, relabelled
+from meshpacs.transcoding.relabelling import ISSUER_QUALIFIERS, Label, relabelled
 from meshpacs.transcoding.value_digest import value_digests
 
 BIRTH_DATE = 0x0010_0030
 MANUFACTURER = 0x0008_0070
+SEX = 0x0010_0040
+
+_ID_TAGS = PATIENT_ID, ISSUER_OF_PATIENT_ID
 
 IDENTITY = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
 """Attributes that must match in an instance to which a rule applies."""
@@ -68,6 +74,8 @@ class Rule(Frozen):
     """When the correction was made, in Unix time."""
     source: str = ""
     """The AE title that has sent the old values; empty if there is none, or several."""
+    sends_originals: bool = True
+    """Whether receivers also get the replaced values."""
 
     def __eq__(self, other: object) -> bool:
         """Compare the old and new values only, ignoring time and source."""
@@ -121,8 +129,32 @@ class Rule(Frozen):
         Raises:
             Refused: the data set is malformed.
         """
+        if not self.sends_originals:
+            return self.new
         return corrections.with_original_attributes(
             self.new, data, transfer_syntax, codec, self.at_s, self.source
+        )
+
+
+class OwnPatient(Rule):
+    """Gives this clinic's patient to the other instances of that person in a co-owned study.
+
+    It compares people and not values, because a retrieval sends a co-owner's instances while they
+    arrive. `old` is the packed identities in this clinic's own files, which stay as they are.
+    """
+
+    def replaces(self, received: Record, shown: Record) -> bool:
+        """Whether it applies to an instance with these records before and after its correction.
+
+        A co-owner's instance follows if its patient is ours, either as corrected or as received.
+        """
+        own = _identities(self.old)
+        if not shown.get(PATIENT_ID) or _identity(received) in own:
+            return False
+        if all(shown.get(tag, ()) == self.values.get(tag, ()) for tag in _ID_TAGS):
+            return False
+        return any(
+            not _are_strangers(patient_of(shown), patient_of(r)) for r in (self.values, *own)
         )
 
 
@@ -130,17 +162,12 @@ Correction = tuple[Rule, ...]
 """The rules of a study's correction. The first one that applies to an instance is used."""
 
 
-class _RuleWithoutOriginals(Rule):
-    def correct(self, data: bytes, transfer_syntax: str, codec: str) -> bytes:  # noqa: ARG002
-        return self.new
-
-
 def without_originals(correction: Correction) -> Correction:
     """A variant of the correction that does not send the replaced values to receivers.
 
     Those values can name another patient.
     """
-    return tuple(_RuleWithoutOriginals(*_fields(rule)) for rule in correction)
+    return tuple(replace(rule, sends_originals=False) for rule in correction)
 
 
 def write_rule(rule: Rule) -> bytes:
@@ -216,8 +243,13 @@ def find_rule(correction: Correction, record: Record) -> Rule | None:
 
     Attachments and annotations that meshpacs creates may state the Issuer of Patient ID, which the
     other instances of their study only imply. So a rule for instances without an issuer applies to
-    them too.
+    them too. If `OwnPatient` applies as well, the result has the values of both.
     """
+    if correction and isinstance(own := correction[-1], OwnPatient):
+        found = find_rule(correction[:-1], record)
+        if not own.replaces(record, record | found.values if found else record):
+            return found
+        return replace(found, new=corrections.merged(found.new, own.new)) if found else own
     found = next((rule for rule in correction if rule.applies_to(record)), None)
     if not found and record.get(MANUFACTURER) == ("meshpacs",) and record.get(ISSUER_OF_PATIENT_ID):
         return find_rule(correction, {**record, ISSUER_OF_PATIENT_ID: ()})
@@ -226,7 +258,7 @@ def find_rule(correction: Correction, record: Record) -> Rule | None:
 
 def corrected_header(con: sqlite3.Connection, header: Header) -> Header:
     """The header of an instance as the index has it."""
-    correction = stored_correction(con, header.study_uid)
+    correction = applied_correction(con, header.study_uid)
     rule = find_rule(correction, header.record)
     return header if rule is None else header_of({**header.record, **rule.values})
 
@@ -260,8 +292,55 @@ def corrected_data(
 
 
 def stored_correction(con: sqlite3.Connection, study_uid: str) -> Correction:
-    """The correction of a study; empty if there is none."""
+    """The correction that somebody has made to a study; empty if there is none."""
     row = con.execute(
         "SELECT correction FROM corrections WHERE study_uid = ? AND applies", (study_uid,)
     ).fetchone()
     return () if row is None else unpack_correction(row[0])
+
+
+def applied_correction(con: sqlite3.Connection, study_uid: str) -> Correction:
+    """The rules with which a study is indexed and sent: its correction, and its `OwnPatient`."""
+    packed, samples, at_s = con.execute(
+        "SELECT correction, samples, at_s FROM (SELECT 1)"
+        " LEFT JOIN corrections c ON c.study_uid = ?1 AND applies"
+        " LEFT JOIN own_patients o ON o.study_uid = ?1",
+        (study_uid,),
+    ).fetchone()
+    correction = unpack_correction(packed) if packed else ()
+    own = own_patient(correction, samples, at_s) if samples else None
+    return (*correction, own) if own else correction
+
+
+@lru_cache(maxsize=64)
+def own_patient(correction: Correction, samples: bytes, at_s: int) -> OwnPatient | None:
+    """The rule for the corrected patient of these own instances; None if they have several."""
+    received = [unpack(packed) for packed in msgpack.unpackb(samples)]
+    shown = [
+        record | rule.values if (rule := find_rule(correction, record)) else record
+        for record in received
+    ]
+    patients = set(map(patient_of, shown))
+    numbers = {patient.number for patient in patients} - {""}
+    if len(numbers) != 1 or is_mixed(patients):
+        return None
+    first = next(record for record in shown if patient_of(record).number)
+    tags = sorted(IDENTITY | {SEX} if first.get(SEX) else IDENTITY)
+    texts = {tag: "\\".join(map(str, first.get(tag, ()))) for tag in tags}
+    new = corrections.text_values(texts | {ISSUER_QUALIFIERS: ""})
+    old = msgpack.packb(sorted({pack(_identity(record)) for record in received}))
+    return OwnPatient(old, new, at_s)
+
+
+def _identity(record: Record) -> Record:
+    return {tag: record.get(tag, ()) for tag in sorted(IDENTITY)}
+
+
+@lru_cache(maxsize=64)
+def _identities(packed: bytes) -> tuple[Record, ...]:
+    return tuple(_identity(unpack(record)) for record in msgpack.unpackb(packed))
+
+
+@lru_cache(maxsize=256)
+def _are_strangers(one: Demographics, other: Demographics) -> bool:
+    return is_mixed((one, other))

@@ -197,6 +197,7 @@ def has_size(path: Path, size: int) -> bool:
 _KNOWN = (
     f"SELECT content, EXISTS (SELECT 1 FROM losses WHERE sop_uid = :sop_uid), {HAS_RETURNED},"  # noqa: S608
     " EXISTS (SELECT 1 FROM corrections WHERE study_uid = :study_uid)"
+    " OR EXISTS (SELECT 1 FROM own_patients WHERE study_uid = :study_uid)"
     " FROM (SELECT 1) LEFT JOIN instances ON sop_uid = :sop_uid"
 )
 

@@ -5,21 +5,17 @@ follows from the order in which they were received. Versions that are not used a
 removes them.
 """
 
-import os
 import sqlite3
 import time
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
 
 from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import remove_unused_contents
 from meshpacs.archive.index.database import IndexTransaction
-from meshpacs.archive.index.instance_header import Header, pack
+from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.reader import entries
 from meshpacs.archive.index.stored_corrections import corrected_header, unpack_correction
-from meshpacs.archive.index.writer import note_received
 from meshpacs.archive.versions.comparison import (
     REAL,
     Conflict,
@@ -28,6 +24,7 @@ from meshpacs.archive.versions.comparison import (
     read_version,
 )
 from meshpacs.archive.versions.conflicts import correct_study, mark_all_settled, settle
+from meshpacs.archive.versions.exchange import exchange
 from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
@@ -176,7 +173,7 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
             )
         mark_all_settled(conflicts, tx)
         for conflict in replaced:
-            _exchange(storage, tx, conflict, headers)
+            exchange(storage, tx, conflict, headers)
 
     reindex_study(storage, study_uid, change)
     return len({conflict.sop_uid for conflict in conflicts})
@@ -213,7 +210,7 @@ def follow_manifests(
 
     def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> None:
         for conflict in conflicts:
-            _exchange(storage, tx, conflict, headers)
+            exchange(storage, tx, conflict, headers)
             if (conflict.sop_uid, conflict.visible.content) in others:  # some clinic still uses it
                 tx.con.execute(
                     "DELETE FROM settled WHERE sop_uid = ? AND root = ?",
@@ -224,45 +221,6 @@ def follow_manifests(
         reindex_study(storage, study_uid, change)
     former = ((conflict.sop_uid, conflict.visible.content) for conflict in conflicts)
     return len(conflicts) - len(settle(storage, filter(others.__contains__, former)))
-
-
-def _exchange(
-    storage: Storage, tx: IndexTransaction, conflict: Conflict, headers: Mapping[int, Header]
-) -> None:
-    """Activate the inactive version, and keep the other one."""
-    con = tx.con
-    aside = conflict.aside
-    visible = conflict.visible
-    row = con.execute(
-        "SELECT i.own, c.own FROM instances i JOIN conflicts c USING (sop_uid)"
-        " WHERE sop_uid = ? AND i.content = ? AND c.content = ?",
-        (conflict.sop_uid, visible.number, aside.number),
-    ).fetchone()
-    if row is None:  # one of them was removed meanwhile
-        return
-    con.execute(
-        "UPDATE conflicts SET content = ?, own = ?, came_from = '', record = ? WHERE conflict = ?",
-        (visible.number, row[0], pack(headers[visible.number].record), conflict.number),
-    )
-    # If this node's manifest listed the other version, it lists this one (protocol 9.2).
-    con.execute(
-        "UPDATE instances SET content = ? WHERE sop_uid = ?", (aside.number, conflict.sop_uid)
-    )
-    if row[1]:
-        note_received(tx, conflict.sop_uid, conflict.arrived_us)
-    con.execute(
-        "DELETE FROM settled WHERE sop_uid = ? AND root = ?", (conflict.sop_uid, aside.content.root)
-    )
-    con.execute(
-        "INSERT OR REPLACE INTO settled VALUES (?, ?, 0)", (conflict.sop_uid, visible.content.root)
-    )
-    # If the index is lost, the file that is older is used.
-    tx.on_commit.append(partial(_touch, storage.blobs.path(visible.name)))
-
-
-def _touch(path: Path) -> None:
-    with suppress(OSError):
-        os.utime(path)
 
 
 def remove_versions(storage: Storage, study_uid: str) -> int:

@@ -182,6 +182,11 @@ def _rebuild(
     for study in dict.fromkeys(row[2] for row in rows):
         con.execute("DELETE FROM series WHERE study = ?", (study,))
         con.execute("DELETE FROM studies WHERE study = ?", (study,))
+    con.execute(  # this node may not have signed its manifest yet
+        "INSERT OR IGNORE INTO joint_studies"
+        " SELECT study FROM studies JOIN own_patients USING (study_uid) WHERE study_uid = ?",
+        (study_uid,),
+    )
 
 
 def count_unfilled(con: sqlite3.Connection, withheld: Collection[str]) -> int:

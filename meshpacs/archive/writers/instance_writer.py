@@ -452,11 +452,17 @@ def _add_to_index(storage: Storage, durable: Sequence[InstanceWriter]) -> list[S
         return results
     equal = settle(storage, conflicts)
     return [
-        replace(r, outcome=StoreOutcome.UNCHANGED)
-        if (r.entry.sop_uid, r.entry.content) in equal
-        else r
-        for r in results
+        _settled(storage, r) if (r.entry.sop_uid, r.entry.content) in equal else r for r in results
     ]
+
+
+def _settled(storage: Storage, result: StoreResult) -> StoreResult:
+    """The result for an instance whose conflict needs no decision. It may have replaced a copy."""
+    is_active = storage.index.fetch_one(
+        "SELECT 1 FROM instances JOIN contents USING (content) WHERE sop_uid = ? AND root = ?",
+        result.entry.sop_uid, result.entry.root,
+    )  # fmt: skip
+    return replace(result, outcome=StoreOutcome.STORED if is_active else StoreOutcome.UNCHANGED)
 
 
 def _set_damaged_aside(storage: Storage, content: Content) -> None:

@@ -2,7 +2,8 @@
 
 Every owner of a study can correct it for the whole mesh, with one exception. A *co-owner* has
 another issuer and the same instances as this clinic, as after the import of a CD. Its corrections
-speak of its own patients, so they do not change the instances that both clinics own.
+speak of its own patients, so they do not change the instances that both clinics own. The rest of
+its part gets this clinic's patient, unless it is somebody else's (`versions/own_patient.py`).
 """
 
 from collections.abc import Collection, Mapping
@@ -132,6 +133,40 @@ def use_notes(
     imported the files again. A fetch passes the `manifests` that it has received, since it stores
     them only at its end. Without them, the stored ones name the owners.
     """
+    is_corrected = _use_corrections(archive, store, node, ownership, study_uid, manifests)
+    return _use_own_patient(archive, ownership, study_uid, manifests) or is_corrected
+
+
+def _use_own_patient(
+    archive: Archive, ownership: Ownership, study_uid: str, manifests: Collection[Manifest]
+) -> bool:
+    """Give all of a study this clinic's patient while it has co-owners."""
+    if manifests and len({ownership.is_ours(manifest.origin) for manifest in manifests}) == 1:
+        return False  # nearly always, so a retrieval reads nothing
+    if not (co_owners := ownership.co_owners(study_uid, manifests)):
+        return archive.use_own_patient(study_uid, (), None)
+    origins = ownership.origins(study_uid)
+    ours = {origin: origins[origin] for origin in sorted(origins) if ownership.is_ours(origin)}
+    common_uids = {uid for uids in co_owners.values() for uid in uids}
+    listed = {entry for origin in origins.keys() - ours.keys() for entry in origins[origin]}
+    listed.update(e for m in manifests if not ownership.is_ours(m.origin) for e in m.entries)
+    issuing = (
+        origin
+        for origin, entries in ours.items()
+        if any(entry.sop_uid in common_uids and entry not in listed for entry in entries)
+    )
+    own = {entry for entries in ours.values() for entry in entries}
+    return archive.use_own_patient(study_uid, own, next(issuing, None))
+
+
+def _use_corrections(
+    archive: Archive,
+    store: NoteStore,
+    node: NodeId,
+    ownership: Ownership,
+    study_uid: str,
+    manifests: Collection[Manifest],
+) -> bool:
     if not store.table.notes.about(store.digest(study_uid), Act.CORRECT):
         return False
     binding = binding_rules(archive, store, node, ownership, study_uid, manifests)

@@ -297,6 +297,8 @@ class ErasedCopies(Component):
             return is_erased(sop_uid, root) and own.covers(sop_uid, root)
 
         patient = patient_of(archive, study_uid)
+        if archive.studies_to_relabel([study_uid]):  # what stays must not keep an erased patient
+            self._services.correct(study_uid, ())
         count = archive.hidden.hide(study_uid, name, is_erased, own.at_s * SECOND)
         if own.parts:  # also inactive versions that came later
             count += archive.hidden.hide(study_uid, name, is_erased_by_own_note)

@@ -9,12 +9,10 @@ from collections.abc import (
     Awaitable,
     Callable,
     Collection,
-    Iterable,
     Iterator,
     Mapping,
     Sequence,
 )
-from collections.abc import Set as AbstractSet
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -25,7 +23,7 @@ from contextvars import ContextVar
 from functools import partial
 from operator import contains
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from meshpacs.archive.contents import Contents, ReadLeaf
 from meshpacs.archive.executor import ArchiveExecutor
@@ -33,6 +31,7 @@ from meshpacs.archive.export import export_study, pack_study
 from meshpacs.archive.index.stored_corrections import Correction, without_originals
 from meshpacs.archive.metadata import SeriesMetadata
 from meshpacs.common.acting_user import ActingUser
+from meshpacs.common.any_of import AnyOf
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
@@ -48,12 +47,11 @@ from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.query.mixed_studies import patient_of
+from meshpacs.query.naming import is_for_upkeep
 from meshpacs.query.query import Query, Row
 from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding.relabelling import Label
 from meshpacs.transcoding.worker_pool import Transcoder
-
-T = TypeVar("T")
 
 
 class LocalUser(Frozen):
@@ -149,34 +147,6 @@ def sending_to(title: str) -> AbstractContextManager[None]:
     return noted_as(SENT_TO.format(title=title))
 
 
-class AnyOf(AbstractSet[str]):
-    """The studies that are in any of several collections. None is copied, as one may be huge."""
-
-    def __init__(self, *parts: Collection[str]) -> None:
-        self.parts = parts
-
-    @classmethod
-    def _from_iterable(cls, studies: Iterable[T]) -> set[T]:
-        return set(studies)
-
-    def __contains__(self, study_uid: object) -> bool:
-        for part in self.parts:  # noqa: SIM110 - a generator takes several times as long
-            if study_uid in part:
-                return True
-        return False
-
-    def __bool__(self) -> bool:
-        return any(self.parts)
-
-    def __iter__(self) -> Iterator[str]:
-        for at, part in enumerate(self.parts):
-            earlier = AnyOf(*filter(None, self.parts[:at]))
-            yield from (uid for uid in part if uid not in earlier) if earlier else part
-
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
-
-
 class Withheld(NoHolderFound):
     """A rule withholds a study from its recipient, to whom the study appears not to be here."""
 
@@ -239,7 +209,7 @@ class Gate:
             return withheld
         if query.hidden is not None and query.hidden.own_studies:
             return self._access.own_filter(to.node, withheld)
-        return self._access.filter(to.node, withheld)
+        return self._access.filter(to.node, withheld, is_upkeep=is_for_upkeep(query))
 
     async def check_reader(
         self, to: Recipient, study_uid: str, *, or_part: bool = False
@@ -254,6 +224,8 @@ class Gate:
         if isinstance(to, LocalUser | OtherMember) and to.upkeep:
             return None
         reader = to.node if isinstance(to, OtherMember) else self._access.node
+        if study_uid in self._access.misfiled(reader):
+            raise Withheld
         if not await self._access.unreadable(reader, [study_uid]):
             return None
         part = await self._executor.read(self._access.own_part, reader, study_uid)
@@ -380,7 +352,7 @@ class OpenStudy:
         self._correction = without_originals(await self.correction())
 
     def _read_correction(self) -> Correction:
-        return self._executor.archive.correction(self.uid)
+        return self._executor.archive.applied_correction(self.uid)
 
     @asynccontextmanager
     async def data_set(

@@ -16,7 +16,7 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Component, Frozen
-from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, stripped_text
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_plan import ASSUMED_BYTES_S
 from meshpacs.mesh.fetching.metadata_client import request_metadata
@@ -27,7 +27,8 @@ from meshpacs.node.core.member_requests import NoAnswer, ask_members
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.outgoing.holder_checks import HolderChecks
 from meshpacs.node.outgoing.local_studies import LocalStudies
-from meshpacs.query.query import CompletenessReport
+from meshpacs.query.merge import holders_in_order
+from meshpacs.query.query import CompletenessReport, Row
 from meshpacs.transcoding.relabelling import Label
 
 Holdings = dict[NodeId, tuple[InstanceEntry, ...]]
@@ -139,7 +140,10 @@ class MetadataFinder(Component):
         lacking, holders = _lacking(selection, own, holdings)
         elsewhere = dict(lacking)
         received: list[bytes] = []
+        of_our_version = self._with_our_patient(checked.rows, holders)
         for holder, entries in holders.items():
+            if holder not in of_our_version:
+                continue
             series = sorted({entry.series_uid for entry in entries if entry.sop_uid in lacking})
             if series:
                 received += await self._receive(holder, study, series, lacking)
@@ -155,6 +159,22 @@ class MetadataFinder(Component):
         return await self._result(
             open_with_rows, selection, own, elsewhere, tuple(received), report
         )
+
+    def _with_our_patient(
+        self, rows: Mapping[NodeId, tuple[Row, ...]], holders: Collection[NodeId]
+    ) -> set[NodeId]:
+        """The holders whose metadata has a Patient ID with which the study is listed here.
+
+        The other holders' instances are fetched, since an owner gives them its own patient.
+        """
+        context = self._context
+        numbers = {
+            node: {stripped_text(row.record, PATIENT_ID) for row in some} - {""}
+            for node, some in rows.items()
+        }
+        candidates = context.node, *holders_in_order(rows, context.listed_ids.get)
+        listed = next(filter(None, map(numbers.get, candidates)), set())
+        return {node for node in holders if numbers.get(node, set()) <= listed}
 
     async def _own(self, selection: Selection) -> tuple[InstanceEntry, ...]:
         """The selected images that are here."""

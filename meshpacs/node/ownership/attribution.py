@@ -117,11 +117,16 @@ class Arrival(Frozen, kw_only=True):
     """It was acquired within the last days."""
     repeats_acquisition: bool
     """It has the date and time of acquisition of an image of the copy."""
+    is_relabelled: bool = False
+    """Another clinic lists it, and its patient there has another ID: it has come on a CD."""
 
 
 def attribute(arrival: Arrival) -> Attribution:
     """Whose instance it is. The table in docs/dicom.md has the same order."""
     if arrival.is_own_study:
+        return Attribution.OWN
+    has_got_study = arrival.sender in (Sender.WORKSTATION, Sender.SHARED)
+    if arrival.is_relabelled and not (has_got_study or arrival.is_withdrawn):
         return Attribution.OWN
     is_from_modality = arrival.sender in (Sender.MODALITY, Sender.LIKELY_MODALITY)
     if arrival.is_misfiled:

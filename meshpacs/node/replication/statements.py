@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 
 import trio
 
+from meshpacs.common.any_of import AnyOf
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_CONFIRMATIONS, MAX_MONITORED_MEMBERS
 from meshpacs.common.structs import Component
@@ -14,7 +15,7 @@ from meshpacs.mesh.replication.shared_studies import Check
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.membership.membership import Membership
-from meshpacs.node.outgoing.gate import AnyOf, Gate, OtherMember
+from meshpacs.node.outgoing.gate import Gate, OtherMember
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.restrictions.patient_studies import OwnStudiesWhere

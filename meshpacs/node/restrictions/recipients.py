@@ -6,13 +6,14 @@ Every feature asks this module or the gate, and none combines decisions by itsel
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import StrEnum
 
+from meshpacs.common.any_of import AnyOf
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing import gate
-from meshpacs.node.outgoing.gate import AnyOf, OtherMember, Recipient
+from meshpacs.node.outgoing.gate import OtherMember, Recipient
 from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.patients.views import NotAsked, Unsought
 from meshpacs.node.readers.grants import Grants

@@ -18,7 +18,12 @@ from tests.campaigns.lifecycle.model import Receipt
 from tests.campaigns.lifecycle.reading import is_open
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import has_command, needs, step
-from tests.campaigns.lifecycle.versions import has_only_own_correction, note_corrected, note_open
+from tests.campaigns.lifecycle.versions import (
+    has_only_own_correction,
+    note_corrected,
+    note_open,
+    version_of,
+)
 from tests.campaigns.lifecycle.world import SETTLE_S, Rule, World
 
 SINGLE = "single images"
@@ -108,7 +113,10 @@ def _may_seem_older_than_erasure(world: World, clinic: Clinic, image: Image) -> 
 
 
 def _conflicts_with_copy(world: World, clinic: Clinic, version: Version) -> bool:
-    """Whether a clinic has another owner's version. Then staff decide, and it owns nothing new."""
+    """Whether a clinic has a version that its own may not replace, so that it owns nothing new.
+
+    It does replace the plain copy of another clinic's version.
+    """
     model, image = world.model, version.image
     if any(each.image == image for each in model.in_force(clinic)):
         return False
@@ -116,7 +124,17 @@ def _conflicts_with_copy(world: World, clinic: Clinic, version: Version) -> bool
     differs = any(each.sent_as - {version.patient} for each in others)
     is_imported = any(imported == image for _, imported in world.renumbered)
     seen = world.seen[clinic]
-    return is_imported and differs and (image in seen.shown or image in seen.stored)
+    is_plain_copy = (
+        image in seen.shown
+        and not model.decisions("version", image.study)
+        and all(
+            version_of(each) and each.owner.name != clinic.name and not each.is_inherited
+            for each in model.of(image)
+        )
+        and not model.may_be_restricted(image.study, clinic)
+    )
+    is_here = image in seen.shown or image in seen.stored
+    return is_imported and differs and is_here and not is_plain_copy
 
 
 async def _store(world: World, clinic: Clinic, images: Collection[Image]) -> None:

@@ -90,6 +90,29 @@ def _owner_shows_its_version(world: World, owner: Clinic, study: int) -> None:
         shown, due = seen.shown.get(version.image), _due_patient(world.model, owner, version)
         what = f"{owner} shows {version.image} with {shown}, and its own version has {due}"
         world.require(Rule.OWN_VERSION, None in (shown, due) or shown == due, what)
+    _rest_has_the_owners_patient(world, owner, study, own)
+
+
+def _rest_has_the_owners_patient(
+    world: World, owner: Clinic, study: int, common: Collection[Version]
+) -> None:
+    """An owner whose images have one Patient ID shows that person's other images with it."""
+    model, seen = world.model, world.seen[owner]
+    receipts = model.of_study(study)
+    own = model.owned(owner, study)
+    is_plain = all(version_of(each) and each.is_remembered for each in receipts) and not any(
+        each.is_inherited or each.restrictions or each.deleted_s for each in receipts
+    )
+    has_one_person = len({world.patients[each.image][0] for each in receipts}) == 1
+    due = {seen.shown.get(each.image) for each in own}
+    if not (common and is_plain and has_one_person) or len(due) > 1 or None in due:
+        return
+    if len({patient for each in own for patient in each.sent_as}) > 1:
+        return
+    if any(decision.by is not owner for decision in model.decisions("version", study)):
+        return  # another clinic's correction may apply to the rest
+    shown = {image: patient for image, patient in seen.shown.items() if image.study == study}
+    world.require(Rule.OWN_VERSION, set(shown.values()) == due, f"{owner} shows {shown}")
 
 
 def _due_patient(model: Model, owner: Clinic, version: Version) -> str | None:

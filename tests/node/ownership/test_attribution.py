@@ -96,3 +96,11 @@ def test_without_a_copy_a_result_follows_a_note_unless_it_may_begin_an_examinati
 def test_a_document_that_a_modality_sends_to_two_nodes_does_not_become_a_copy():
     facts = {"is_known": True, "modalities": frozenset()}
     assert attributed(("104.1", "ECG"), MODALITY, **facts) is UNDECIDED
+
+
+def test_a_known_instance_with_our_id_is_own_unless_its_sender_has_got_the_study():
+    relabelled = {"is_known": True, "is_relabelled": True}
+    for kind in (CT, *RESULTS):
+        assert attributed(kind, LIKELY_WORKSTATION, **relabelled) is OWN
+        assert attributed(kind, WORKSTATION, **relabelled) is COPY
+        assert attributed(kind, LIKELY_WORKSTATION, **relabelled, is_withdrawn=True) is COPY
