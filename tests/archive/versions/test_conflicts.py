@@ -122,7 +122,8 @@ def test_only_the_owners_added_issuer_needs_no_decision(
     with Archive.open(tmp_path / "archive", issuer="WEST") as archive:
         for attributes, own in [(original, True), (uploaded, False)][::order]:
             take(archive, instance(PatientID="7", **attributes), own=own)
-        assert archive.counts().conflicts == undecided
+        replaces_copy = order == -1 and "NORTH" in (*original.values(), *uploaded.values())
+        assert archive.counts().conflicts == (0 if replaces_copy else undecided)
         assert len(blobs(archive.folder)) == 2
 
 

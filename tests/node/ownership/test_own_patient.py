@@ -103,7 +103,7 @@ async def test_the_rest_has_our_patient_before_it_is_fetched(mesh):
     query = Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (STUDY,)),), (PATIENT_ID,))
     matches = (await west.find(query)).matches
     assert [first_text(match.record, PATIENT_ID) for match in matches] == ["4711"] * len(IMAGES)
-    metadata = await west.service.retrievals.metadata(STUDY)
+    metadata = await west.service.retrievals.find_metadata(STUDY)
     assert [b'"4711"' in document for document in metadata.documents()] == [True] * len(IMAGES)
 
 

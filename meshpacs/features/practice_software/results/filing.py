@@ -331,6 +331,10 @@ class Filing(Component):
             return False
         return await self._node.practice_store.has_only_other_issuers(patient.issuer)
 
+    async def under_other_ids(self, study: OwnStudy) -> set[str]:
+        """The instances that other clinics have for their own records, as after a CD."""
+        return await self._context.executor.read(self._node.ownership.under_other_ids, study.uid)
+
     async def _is_owner_unknown(self, study: OwnStudy, *, is_signed_here: bool) -> bool:
         """Whether a study without an order may be about another clinic's patient."""
         node = self._node
@@ -340,7 +344,8 @@ class Filing(Component):
         marks = await context.executor.read(context.archive.marks, study.uid)
         others = await context.executor.read(node.ownership.others, study.uid)
         withdrawing = await context.executor.read(node.ownership.withdrawing, study.uid)
-        has_other_owner = bool(others.versions or withdrawing)
+        has_own_id = bool(others.versions and await self.under_other_ids(study))
+        has_other_owner = bool(others.versions or withdrawing) and not has_own_id
         is_undecided = bool(marks.undecided) and not is_signed_here
         if not (is_shared or is_undecided or has_other_owner) or context.is_only_member:
             return False

@@ -3,7 +3,7 @@
 Only images that this clinic receives, and reports that are signed, while a channel is turned on
 give results. Images need an order by that channel. For HL7 it is also enough that an AE has sent
 a recent study: imported files may have anybody's Patient ID, and old studies come from a former
-archive.
+archive. Another member's images and reports that were imported under our ID give none.
 """
 
 from datetime import UTC, datetime
@@ -110,10 +110,12 @@ class ResultWatcher(Component):
                 context.archive.owned_entries, study.uid, since_us
             )
             images = sum(entry.modality not in NO_IMAGES for entry in entries)
-            if images and (is_ordered or await self._is_new_examination(study)):
+            theirs = set() if is_ordered else await self._filing.under_other_ids(study)
+            is_ours = any(e.modality not in NO_IMAGES and e.sop_uid not in theirs for e in entries)
+            if is_ours and (is_ordered or await self._is_new_examination(study)):
                 await outbox.add(channel, study.uid, "", now_us, images)
             for report in await signed_reports(self._reports, study.uid) if entries else ():
-                if report.signed_us // SECOND >= since_us // SECOND:
+                if report.uid not in theirs and report.signed_us // SECOND >= since_us // SECOND:
                     await outbox.add(channel, study.uid, report.uid, now_us)
 
     async def _note_orders(self, study: OwnStudy) -> None:

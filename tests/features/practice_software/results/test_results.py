@@ -304,3 +304,14 @@ async def test_with_tls_only_a_trusted_receiver_gets_results(practice):
     assert "certificate" in (await practice.results.unsent())[0].reason
     await practice.set({"hl7.send_ca": str(home.authority)})
     assert (await practice.settle(), len(practice.messages)) == ([], 1)
+
+
+async def test_a_members_cd_with_our_id_gives_a_result_only_for_our_report(practice, tmp_path):
+    sued = await LocalMesh(tmp_path, practice.node.nursery).member("Sued", practice.node)
+    await send(sued, image(ONE, StudyDate=today(), PatientID="88120"))
+    await sued.service.reports.sign(ONE, "Theirs.", signer="Dr. B")
+    await practice.node.fetch(ONE)
+    await send(practice.node, image(ONE, StudyDate=today()), title="IMPORTER")
+    assert (await practice.settle(), practice.messages) == ([], [])
+    await practice.node.service.reports.sign(ONE, "Ours.", signer="Dr. A")
+    assert (await practice.settle(), sent(practice, "OBX", 5)) == ([], ["Ours."])
