@@ -59,7 +59,7 @@ def _request_for(query: Query) -> Query | None:
 
 
 def _as_stored(typed: str) -> Iterator[str]:
-    """The values that a typed name may have. Older releases compare only these."""
+    """The values that a typed name may have: each spelling, with its words in either order."""
     for spelling in sorted({*spellings(typed), TRANSLITERATED.sub("", typed.lower())}):
         yield spelling
         words = spelling.split()
