@@ -242,7 +242,8 @@ class Simulation(trio.abc.Instrument):
     async def _connect(self, _address: str, port: int, **_: object) -> trio.SocketStream:
         await trio.lowlevel.checkpoint()
         caller, listener = _host.get(), self._ports.get(port)
-        if listener is None or listener.host.is_behind_router or listener.host.side != caller.side:
+        is_shielded = listener and listener.host.is_behind_router and listener.host is not caller
+        if listener is None or is_shielded or listener.host.side != caller.side:
             raise OSError(errno.EHOSTUNREACH, os.strerror(errno.EHOSTUNREACH))
         near, far = trio.socket.socketpair()
         near.getpeername = far.getpeername = lambda: ("127.0.0.1", port)
