@@ -65,8 +65,9 @@ STATUSES = (
      ("level missing, wildcard in a unique key, or (retrieval) a unique key missing, except "
      "PatientID at lower levels")),
     (f"{FIND}, {RETRIEVE}", s.UNABLE_TO_PROCESS,
-     ("unreadable identifier; a Patient ID with several issuers or people; with "
-     "`--incomplete-fails`, a clinic has not answered")),
+     ("unreadable identifier; a Patient ID with several issuers or people; no match for a name or "
+     "Patient ID [while a clinic is absent](#while-a-clinic-is-absent); with `--incomplete-fails`, "
+     "a clinic has not answered")),
     (f"{FIND}, {RETRIEVE}", s.CANCELLED, "cancelled"),
     (RETRIEVE, s.SUCCESS,
      ("all sent; with zero counts: all members answered and none has it. `INCOMPLETE 2/3`: a "
@@ -79,8 +80,8 @@ STATUSES = (
     (RETRIEVE, s.SUB_OPERATIONS_WARNING,
      ("some sub-operations failed or had warnings; or, as the Error Comment says, `LOST STUDIES "
       "MAY MATCH` the patient, own images have another issuer, a silent clinic is known to have "
-      "other instances, some were sent again in a newer version, or the study was corrected "
-      "meanwhile")),
+      "other instances, an absent one may have more of the patient's studies, some were sent "
+      "again in a newer version, or the study was corrected meanwhile")),
     (RETRIEVE, s.PENDING, "sub-operations go on"),
     ("C-MOVE", s.MOVE_DESTINATION_UNKNOWN,
      "the destination is unknown, has no port, or is listed or shared more than once"),

@@ -135,6 +135,12 @@ class HomeLayout:
     )
     boot_file = HomeFile("boot", "the last boot number", YES, ANEW, NONE)
     last_heard = HomeFile("last-heard.json", "when each member was last heard", YES, ANEW, NONE)
+    acknowledged_gaps = HomeFile(
+        "acknowledged-gaps.json", "the absent members whose gaps are accepted", YES, ANEW, NONE
+    )
+    dismissed_items = HomeFile(
+        "dismissed-items.json", "digests of the items dismissed under *To do*", YES, ANEW, NONE
+    )
     public_address = HomeFile(
         "public-address.json", "the router's last two public addresses", YES, ANEW, NONE
     )

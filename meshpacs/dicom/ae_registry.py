@@ -87,6 +87,8 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
     NEARLINE."""
     incomplete_fails: bool = False
     """Whether a missing member makes the AE's C-FIND fail, and its retrievals warn."""
+    incomplete_succeeds: bool = False
+    """Whether the AE's searches for a patient succeed even while a clinic is absent."""
     may_reject: bool = False
     """Whether the AE's rejection notes also count for instances that others have sent."""
     local_ids: bool = False
@@ -196,7 +198,7 @@ def add_ae(
     tls: bool = False,
     shared: bool = False,
     online: bool = False,
-    incomplete_fails: bool = False,
+    incomplete_fails: bool | None = None,
     may_reject: bool = False,
     local_ids: bool | None = None,
 ) -> RemoteAe:
@@ -207,6 +209,7 @@ def add_ae(
 
     With `local_ids` None, a new AE gets them if it may find and retrieve, and is not shared. A
     listed one keeps its choice, because a workstation has cached priors under the IDs that it got.
+    If `incomplete_fails` is False, the entry gets `incomplete_succeeds`.
 
     Raises:
         LocalFault: a value is wrong, or the file cannot be read.
@@ -229,10 +232,15 @@ def add_ae(
             prefer=prefer or before.prefer,
             shared=shared or before.shared,
             online=online or before.online,
-            incomplete_fails=incomplete_fails or before.incomplete_fails,
+            incomplete_fails=before.incomplete_fails,
+            incomplete_succeeds=before.incomplete_succeeds,
             may_reject=may_reject or before.may_reject,
             local_ids=before.local_ids if local_ids is None else local_ids,
         )
+        if incomplete_fails is not None:
+            entry = replace(
+                entry, incomplete_fails=incomplete_fails, incomplete_succeeds=not incomplete_fails
+            )
         if local_ids is None and not same:
             entry = replace(entry, local_ids=entry.is_workstation)
         check_entry(entry, phrase("The new AE"))

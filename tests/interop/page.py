@@ -80,8 +80,9 @@ INCOMPLETE = """\
 
 If a clinic does not answer a C-FIND, the node returns the matches of the others with status 0000
 and the Error Comment `INCOMPLETE 1/2` (1 of 2 clinics answered). Programs that do not show the
-comment show an incomplete list as if it were complete. To get a failure (C001) instead, add the
-AE with `meshpacs dicom ae add … --incomplete-fails`.
+comment show an incomplete list as if it were complete. A search for a patient that finds nothing
+[fails](conformance.md#while-a-clinic-is-absent). To get that failure (C001) for every incomplete
+list, add the AE with `meshpacs dicom ae add … --incomplete-fails`.
 
 | program | shows the comment in |
 |---|---|

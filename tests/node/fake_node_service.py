@@ -479,6 +479,10 @@ class FakeNodeService:
         return SimpleNamespace(strangers_among=AsyncMock(return_value={}))
 
     @cached_property
+    def gaps(self):
+        return SimpleNamespace(absent=AsyncMock(return_value=[]))
+
+    @cached_property
     def id_searches(self) -> IdSearches:
         return IdSearches(self.patients, self.local_patients, None, lambda _: ())
 

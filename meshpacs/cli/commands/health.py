@@ -22,7 +22,8 @@ COMMANDS = {
     "--acknowledge",
     is_flag=True,
     help="End the first of these: the wait for all clinics after a restore, the report that the "
-    "node was set back, the alert about an accepted handover.",
+    "node was set back, the alert about an accepted handover, the errors of workstations while "
+    "a clinic is absent.",
 )
 @click.option(
     "--all",
@@ -62,6 +63,11 @@ def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Out
         )
     elif result.get("handover"):
         yield "Acknowledged. The handover is now only a notice at this clinic."
+    elif result.get("gaps"):
+        yield (
+            f"Acknowledged. Workstations no longer get an error for {', '.join(result['gaps'])}, "
+            "so they may miss priors without notice. This ends when that clinic answers again."
+        )
     elif result.get("acknowledged"):
         yield "Acknowledged. The period that may be lost is no longer reported."
     elif acknowledge:

@@ -31,6 +31,7 @@ from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import RequestNotAccepted
+from meshpacs.query.query import CompletenessReport
 
 
 class Operation(Mutable):
@@ -148,6 +149,17 @@ class AcceptedAssociation(Mutable):
         """Whether the caller is to get another status than success if a member is missing."""
         entries = self.ae_registry.entries_for(self.calling_title, self.host)
         return any(entry.incomplete_fails for entry in entries)
+
+    async def gap_comment(self, report: CompletenessReport | None) -> str:
+        """The Error Comment with the absent clinics that may have a patient's studies, if any."""
+        entries = self.ae_registry.entries_for(self.calling_title, self.host)
+        if report is None or any(entry.incomplete_succeeds for entry in entries):
+            return ""
+        if not (absent := await self.node_service.gaps.absent(report)):
+            return ""
+        names = self.node_service.names()
+        shown = sorted(ascii_name(names.get(node, "")) or node.hex()[:8] for node in absent)
+        return f"{incomplete_comment(report)}: NO ANSWER FROM {', '.join(shown)}"
 
     @property
     def has_local_ids(self) -> bool:
@@ -303,6 +315,13 @@ def refusal_comment(fault: InstanceNotStored) -> str:
             return NOT_STORED
         case _:
             return fault.what
+
+
+def incomplete_comment(report: CompletenessReport | None) -> str:
+    """The Error Comment that says how many members have answered; empty if none is missing."""
+    members = () if report is None else report.asked
+    missing = sum(member.is_missing for member in members)
+    return f"INCOMPLETE {len(members) - missing}/{len(members)}" if missing else ""
 
 
 def ascii_name(name: str) -> str:

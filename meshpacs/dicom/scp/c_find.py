@@ -8,6 +8,8 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
+    PATIENT_NAME,
+    STUDY_INSTANCE_UID,
     Level,
     Record,
     stripped_text,
@@ -24,7 +26,8 @@ from meshpacs.node.local_ids.labelled_search import LabelledSearch
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import universal
 from meshpacs.query.merge import Match, QueryResult
-from meshpacs.query.query import Query, ReaderLimits, Rules, Status
+from meshpacs.query.order import ACCESSION
+from meshpacs.query.query import CompletenessReport, Query, ReaderLimits, Rules, Status
 
 FIND_WAIT_S = 3
 """Seconds to wait for members that have not answered, before the matches are sent. Viewers give up
@@ -52,6 +55,8 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
     unsent = b""
     status = statuses.SUCCESS
     comment = ""
+    is_empty = True
+    report: CompletenessReport | None = None
     try:
         asked = read_find_identifier(received.identifier(), levels, rules)
         query = asked.query
@@ -67,7 +72,7 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
             query = await labelled.widened(query)
 
         async def send(page: QueryResult) -> None:
-            nonlocal unsent, status, comment
+            nonlocal unsent, status, comment, is_empty, report
             if labelled is not None:
                 page = replace(
                     page, matches=tuple(await labelled.relabelled(page.matches, query.level))
@@ -75,8 +80,13 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
             page = replace(page, matches=await id_search.listed(page.matches))
             unsent = await _send_matches(received, asked, page, final, unsent)
             status, comment = _final_status(association, page)
+            is_empty = is_empty and not page.matches
+            report = page.report
 
         await _search(association, query, operation, send)
+        may_fail = is_empty and status == statuses.SUCCESS and _seeks_patient(asked.query)
+        if may_fail and (gap := await association.gap_comment(report)):
+            status, comment = statuses.INCOMPLETE, gap
         if operation.cancelled:
             status = statuses.CANCELLED
             comment = ""
@@ -125,6 +135,12 @@ async def _search(
             if page is None:
                 break
             await send(page)
+
+
+def _seeks_patient(query: Query) -> bool:
+    """Whether a query is by name or Patient ID, and not for one study, which routers repeat."""
+    tags = {tag for tag, value in query.keys if not universal(value)}
+    return bool(tags & {PATIENT_NAME, PATIENT_ID}) and not tags & {STUDY_INSTANCE_UID, ACCESSION}
 
 
 def has_default_issuer(association: accepted_association.AcceptedAssociation) -> bool:
@@ -283,15 +299,9 @@ def _final_status(
     status = statuses.INCOMPLETE if association.incomplete_fails else statuses.SUCCESS
     if result.truncated:
         return status, "MORE MATCHES EXIST THAN ARE LISTED"
-    members = () if result.report is None else result.report.asked
     if own_archive_failed(result, association.node_service.node):
         return statuses.INCOMPLETE, "THIS NODE CANNOT SEARCH ITS OWN ARCHIVE"
-    answered = sum(not member.is_missing for member in members)
-    if answered == len(members):
-        if result.report and (comment := withheld_comment(result.report.limits)):
-            return status, comment
-        return (
-            status,
-            "OLDER STUDIES MAY BE MISSING" if result.is_indexing else "COUNTS MAY BE TOO LOW",
-        )
-    return status, f"INCOMPLETE {answered}/{len(members)}"
+    limits = None if result.report is None else result.report.limits
+    comment = accepted_association.incomplete_comment(result.report) or withheld_comment(limits)
+    other = "OLDER STUDIES MAY BE MISSING" if result.is_indexing else "COUNTS MAY BE TOO LOW"
+    return status, comment or other

@@ -17,7 +17,11 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import RetrieveIdentifier
-from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, ascii_name
+from meshpacs.dicom.scp.accepted_association import (
+    AcceptedAssociation,
+    ascii_name,
+    incomplete_comment,
+)
 from meshpacs.dicom.scp.c_find import (
     has_default_issuer,
     has_outside_issuer,
@@ -29,7 +33,6 @@ from meshpacs.dicom.scp.sub_operations import (
     OF_OTHERS,
     RetrievalFailed,
     as_status,
-    incomplete_comment,
     not_found_yet,
     not_named,
 )
@@ -196,6 +199,7 @@ async def _studies_of_patient(
         raise answer.doubt
     if answer.doubt and answer.doubt.comment == MAY_BE_LOST:
         doubt = "LOST STUDIES MAY MATCH"
+    doubt = doubt or await association.gap_comment(answer.result.report)
     return FoundStudies(tuple(patients), patients, doubt, _incomplete(association, answer, found))
 
 

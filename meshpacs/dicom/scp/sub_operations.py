@@ -38,7 +38,12 @@ from meshpacs.dataset.uids import VERIFICATION
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe
 from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.statuses import is_warning
-from meshpacs.dicom.scp.accepted_association import Operation, destination_comment, error_comment
+from meshpacs.dicom.scp.accepted_association import (
+    Operation,
+    destination_comment,
+    error_comment,
+    incomplete_comment,
+)
 from meshpacs.dicom.scu.c_store import CannotSend, InstanceSender, Originator
 from meshpacs.dicom.scu.c_store_thread import CStoreThread
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of, open_association, verify
@@ -49,7 +54,6 @@ from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.service import NodeService
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.mixed_studies import SelectedPatient, from_values
-from meshpacs.query.query import CompletenessReport
 
 STUDIES_AT_ONCE = 16
 """Studies of one retrieval that are searched in the mesh at the same time. A node may have far more
@@ -104,13 +108,6 @@ def not_named() -> RetrievalFailed:
     """The failure for a retrieval that found nothing, if some owners need a named patient."""
     comment = "NOT FOUND: QUERY BY FULL NAME AND BIRTH DATE FIRST"
     return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
-
-
-def incomplete_comment(report: CompletenessReport | None) -> str:
-    """The Error Comment that says how many members have answered; empty if none is missing."""
-    members = () if report is None else report.asked
-    missing = sum(member.is_missing for member in members)
-    return f"INCOMPLETE {len(members) - missing}/{len(members)}" if missing else ""
 
 
 def omission_comment(tally: SubOperationCounts) -> str:

@@ -16,6 +16,7 @@ from meshpacs.node.health.query_path import QueryPath
 from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.health.views import QueryTraceView
 from meshpacs.node.ownership.handovers import Handovers
+from meshpacs.node.search.gaps import Gaps
 
 ROUTES = Routes()
 ROUTES.call("GET /v1/status", "status", StatusReporter.report)
@@ -29,13 +30,19 @@ ROUTES.call("POST /v1/ping", "pinger", Pinger.ping)
 
 @ROUTES.add("POST /v1/health/acknowledge")
 async def _acknowledge(
-    set_back: SetBack, restored_home: RestoredHome, handovers: Handovers
+    set_back: SetBack, restored_home: RestoredHome, handovers: Handovers, gaps: Gaps
 ) -> object:
     # `health` reports a lost period only after the wait, so this ends what the user has seen.
     wait_ended = await restored_home.acknowledge()
     restore = wait_ended or await set_back.acknowledge()
     handover = not restore and await handovers.acknowledge()
-    return {"acknowledged": restore or handover, "wait_ended": wait_ended, "handover": handover}
+    absent = [] if restore or handover else await gaps.acknowledge()
+    return {
+        "acknowledged": restore or handover or bool(absent),
+        "wait_ended": wait_ended,
+        "handover": handover,
+        "gaps": absent,
+    }
 
 
 @ROUTES.add("GET /v1/peers")

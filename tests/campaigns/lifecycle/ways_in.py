@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, suppress
 from datetime import date
 from types import SimpleNamespace
 from typing import NamedTuple
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dicom.ae_registry import RemoteAe
@@ -126,7 +126,12 @@ async def _retrieved(clinic: Clinic, number: str) -> set[str] | None:
     """The studies that a retrieval selects. Sending them would fetch them."""
     service = clinic.service
     issuer = service.patients.own_issuer
-    caller = SimpleNamespace(node_service=service, issuer=issuer, calling_title="ARCHIVE")
+    caller = SimpleNamespace(
+        node_service=service,
+        issuer=issuer,
+        calling_title="ARCHIVE",
+        gap_comment=AsyncMock(return_value=""),
+    )
     with suppress(RetrievalFailed):
         found = await retrieved_studies._studies_of_patient(caller, number, "", with_priors=False)
         return set(found.uids)

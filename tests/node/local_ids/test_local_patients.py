@@ -5,6 +5,7 @@ import json
 import tarfile
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pydicom
 import pytest
@@ -49,7 +50,10 @@ async def by_keys(node, keys, listed=Listed.PATIENT):
 async def retrieved(node, number):
     service = node.service
     caller = SimpleNamespace(
-        node_service=service, issuer=service.patients.own_issuer, calling_title="VIEWER"
+        node_service=service,
+        issuer=service.patients.own_issuer,
+        calling_title="VIEWER",
+        gap_comment=AsyncMock(return_value=""),
     )
     found = await retrieved_studies._studies_of_patient(caller, number, "", with_priors=False)
     return set(found.uids)

@@ -22,6 +22,7 @@ FLAGS = {
     "shared": "shared",
     "online": "told ONLINE",
     "incomplete_fails": "incomplete fails",
+    "incomplete_succeeds": "incomplete succeeds",
     "may_reject": "may reject",
     "local_ids": "local IDs",
 }
@@ -59,9 +60,11 @@ def ae() -> None:
     help="Show it studies of other clinics as ONLINE, if it hides NEARLINE ones.",
 )
 @click.option(
-    "--incomplete-fails",
-    is_flag=True,
-    help="If clinics did not answer, end its searches with an error, retrievals with a warning.",
+    "--incomplete-fails/--incomplete-succeeds",
+    default=None,
+    help="If clinics did not answer, end all its searches with an error and its retrievals with a "
+    "warning, or none, if it would retry without end. Default: a search for a patient fails if it "
+    "finds nothing.",
 )
 @click.option(
     "--may-reject",

@@ -203,6 +203,10 @@ def test_options_of_an_entry_are_stored_listed_and_kept_until_it_is_removed(home
     )
     assert (viewer.shared, viewer.online, viewer.incomplete_fails) == (True, True, False)
     assert (shy.shared, shy.online, shy.incomplete_fails) == (False, False, True)
+    ae(home, "add", "SHY", "192.0.2.21", "--incomplete-succeeds")
+    ae(home, "add", "SHY", "192.0.2.21", "--online")
+    shy = read_ae_registry(home.ae_registry_file)[-1]
+    assert (shy.incomplete_fails, shy.incomplete_succeeds) == (False, True)
     assert "incomplete fails" in ae(home, "list")
     ae(home, "add", "VIEWER", "192.0.2.20", "--tls")
     assert "192.0.2.20:11112 over TLS" in ae(home, "list")

@@ -3,6 +3,7 @@
 import shutil
 from datetime import date
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -306,7 +307,12 @@ async def test_the_former_id_finds_her_and_no_patient_of_another_clinic(clinic, 
     assert [*map(study_uid_of, found.matches)] == ["1.1"]
     search = await clinic.node.id_searches.by_keys(asked)
     matches = await search.listed((await finder.find_quickly(search.query)).matches)
-    association = SimpleNamespace(node_service=clinic.node, issuer="NORD", calling_title="VIEWER")
+    association = SimpleNamespace(
+        node_service=clinic.node,
+        issuer="NORD",
+        calling_title="VIEWER",
+        gap_comment=AsyncMock(return_value=""),
+    )
     named = await retrieved_studies._studies_of_patient(association, "4711", "", with_priors=False)
     assert [*map(study_uid_of, matches)] == [*named.uids] == (["1.1"] if event == "A40" else [])
 
