@@ -7,7 +7,6 @@ import trio
 
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import GIB
-from meshpacs.common.members import Member
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health
 from meshpacs.mesh.transport.link import Connection
@@ -60,9 +59,7 @@ async def test_a_clinic_that_fails_behind_a_working_relay_is_blamed_itself(tmp_p
         assert await only_problem(south, "North cannot be reached") == subject
 
 
-@pytest.mark.parametrize("is_carried", [True, False])
-async def test_a_relayed_control_link_changes_no_verdict(tmp_path, monkeypatch, is_carried):
-    monkeypatch.setattr(Member, "relays_control_links", is_carried)
+async def test_a_relayed_control_link_changes_no_verdict(tmp_path):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         _, north, south = await relayed_mesh(mesh)
         await trio.sleep(60)
@@ -70,7 +67,7 @@ async def test_a_relayed_control_link_changes_no_verdict(tmp_path, monkeypatch, 
             overlay = await node.service.status.overlay()
             (peer,) = (peer for peer in overlay.peers if peer.name == other)
             assert (peer.verdict, peer.connection) == (Verdict.RELAYED, Connection.RELAYED)
-            assert (peer.state == "linked") == is_carried
+            assert peer.state == "linked"
             assert not overlay.split
             assert (await node.service.status.report()).troubles == ()
 

@@ -5,7 +5,6 @@ import pytest
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.invite import read_invite, write_invite
-from meshpacs.mesh.transport import join
 from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.node.health.views import Verdict
 from meshpacs.node.membership.roster_update import update_running_node, update_stopped_node
@@ -22,10 +21,8 @@ def leading_to(invite, *nodes):
     return write_invite(replace(read_invite(invite), addresses=addresses))
 
 
-@pytest.mark.parametrize("case", ["running", "stopped", "older relay"])
-async def test_a_clinic_learns_of_a_new_relay_and_leaves_the_invite_unused(
-    tmp_path, monkeypatch, case
-):
+@pytest.mark.parametrize("case", ["running", "stopped"])
+async def test_a_clinic_learns_of_a_new_relay_and_leaves_the_invite_unused(tmp_path, case):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         old, north, south = await relayed_mesh(mesh)
         lost = old.context.node
@@ -37,15 +34,13 @@ async def test_a_clinic_learns_of_a_new_relay_and_leaves_the_invite_unused(
         invite = leading_to(await north.invite(), south, new)
         files = south.home.config, south.home.identity_key, south.home.mesh_file
         before = [file.read_bytes() for file in files]
-        if case == "older relay":
-            monkeypatch.setattr(join, "Heads", type(None))  # it does not expect that message
         if case == "running":
             update = await update_running_node(south.context, invite)
         else:
             await south.stop()
             update = await update_stopped_node(south.home, invite)
             stored = read_stored_identity(south.home).roster
-            assert (lost in stored.members()) is (case == "older relay")
+            assert lost not in stored.members()
             await south.start()
         assert [member.name for member in update.new_members] == [update.through.name] == ["New"]
         await has_verdict(north, "South", Verdict.RELAYED)

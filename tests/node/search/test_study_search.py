@@ -205,7 +205,7 @@ async def test_a_mended_name_lists_its_study_once_at_another_clinic(tmp_path, te
                 PatientName=f"Quastelhuber^{given}",
             )  # fmt: skip
             await west.take_in(tmp_path / given, {"1": sent})
-        search = read_search(text, (), date(2026, 12, 23))
+        search = await nord.service.id_searches.by_text(read_search(text, (), date(2026, 12, 23)))
         result = await find_text(
             nord.service.finder, search, ALL_STUDIES, None, local_only=False, budget_us=None
         )

@@ -247,27 +247,18 @@ LISTS = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("member", ["sorts", "cannot sort", "cannot sort, and has large rows"])
 async def test_pages_of_series_and_instances_are_those_of_the_whole_list(
-    tmp_path, monkeypatch, sent, member
+    tmp_path, monkeypatch, sent
 ):
     async with three_clinics(tmp_path) as (web, (west, sued)):
         await add_series(tmp_path, west, sued)
         with monkeypatch.context() as patch:
             patch.setattr(mesh_search, "_gains_from_pages", lambda _: False)
             whole = {path: await all_rows(web, path, 1000) for path in LISTS}
-        search = west.context.archive.search
-
-        def unsorted(query, withheld):
-            limit = min(query.limit, 5) if "large" in member else query.limit
-            return search(replace(query, order=None, limit=limit), withheld)
-
-        if member != "sorts":
-            monkeypatch.setattr(west.context.archive, "search", unsorted)
         for path, rows in whole.items():
             sent.clear()
             assert await all_rows(web, path, 4) == rows != [], path
-            assert member != "sorts" or max(sent) <= max(4, len(rows) // READ_AHEAD_ONE_IN)
+            assert max(sent) <= max(4, len(rows) // READ_AHEAD_ONE_IN)
 
 
 async def test_pages_of_instances_tell_no_member_of_a_restricted_study(tmp_path, monkeypatch):
