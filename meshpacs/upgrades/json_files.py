@@ -1,12 +1,15 @@
-"""The steps for the viewer's description and the sent alerts."""
+"""The steps for the viewer's description, the sent alerts, and *To do*."""
 
 import json
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import write_durably
+from meshpacs.common.json_file import JsonFile
 from meshpacs.node.core.home import Home
+from meshpacs.node.corrections.dismissals import StoredDismissals
 from meshpacs.web.viewer_package import TESTED
 
 
@@ -23,6 +26,13 @@ def drop_alerts_without_key(home: Home) -> None:
     kept = [alert for alert in alerts if isinstance(alert, dict) and alert.get("key")]
     if kept != alerts:
         _write(home.notified, kept)
+
+
+def note_time_of_update(home: Home) -> None:
+    """Releases up to 0.9.0 let items leave *To do*. Those that come back are listed as one."""
+    if home.needs_upgrade and not home.dismissed_items.exists():
+        file = JsonFile(home.dismissed_items, StoredDismissals)
+        file.write(StoredDismissals(updated_us=wall_us()))
 
 
 def _read(path: Path, kind: type) -> Any:

@@ -31,6 +31,7 @@ STEPS: tuple[Callable[[Home], None], ...] = (
     practice_software.convert_outbox,
     json_files.add_viewer_digest,
     json_files.drop_alerts_without_key,
+    json_files.note_time_of_update,
 )
 
 NODE_STEPS: tuple[Callable[[WholeNode], Awaitable[None]], ...] = (

@@ -25,13 +25,11 @@ from meshpacs.node.corrections.correction_notes import (
     rules_in_force,
     signing_owner,
 )
+from meshpacs.node.corrections.dismissals import Dismissals, key_of
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.same_person import Demographics, contradicts_within_study
-
-NEW_S = 7 * 24 * 3600
-"""Seconds for which a dispute waits for staff. Afterwards it is only a notice in `health`."""
 
 NAMED_STUDIES = 3
 """Maximum studies that one problem names."""
@@ -47,6 +45,10 @@ class Dispute(Frozen):
     patient: Demographics | None
     """The patient whom that clinic names now; None if it has erased the study as misfiled."""
 
+    @property
+    def key(self) -> str:
+        return key_of("dispute", self.study_uid, self.clinic, self.patient)
+
 
 class DisputedStudies(Component):
     """Keeps the disputes in memory. `Corrections` checks each study whose notes it applies."""
@@ -54,26 +56,28 @@ class DisputedStudies(Component):
     _context: NodeContext
     _store: NoteStore
     _ownership: Ownership
+    _dismissals: Dismissals
 
     def __post_init__(self) -> None:
         self._disputes: dict[str, Dispute] = {}
 
     def waiting(self) -> list[Dispute]:
-        """The disputes that staff should look at, the newest first."""
-        return [dispute for dispute in self._all() if self._is_new(dispute)]
+        """The disputes that staff have not dismissed, the newest first."""
+        return [dispute for dispute in self._all() if dispute.key not in self._dismissals]
 
     def problems(self) -> Iterator[Problem]:
         """One problem for each clinic that disputes studies."""
         by_clinic: dict[str, list[Dispute]] = {}
-        for dispute in self._all():
+        for dispute in self.waiting():
             by_clinic.setdefault(dispute.clinic, []).append(dispute)
         for clinic, disputes in sorted(by_clinic.items()):
             further = len(disputes) - NAMED_STUDIES
             yield Problem(
-                Health.DEGRADED if self._is_new(disputes[0]) else Health.FINE,
+                Health.DEGRADED,
                 "{name} has corrected the patient of {count} that this clinic also owns, or says "
                 "that the patient is wrong: {studies}{more}.",
-                "Ask that clinic who the patient is. Then correct or erase your own version.",
+                "Ask that clinic who the patient is. Then correct or erase your own version, or "
+                "dismiss the item under To do.",
             ).format(
                 name=clinic,
                 count=counted(len(disputes), "study", "studies"),
@@ -84,9 +88,6 @@ class DisputedStudies(Component):
     def _all(self) -> list[Dispute]:
         disputes = self._disputes.copy().values()  # worker threads change the original
         return sorted(disputes, key=lambda dispute: (-dispute.since_s, dispute.study_uid))
-
-    def _is_new(self, dispute: Dispute) -> bool:
-        return self._store.now_s - dispute.since_s < NEW_S
 
     def keep_only(self, study_uids: Collection[str]) -> None:
         """Forget the disputes of all other studies."""

@@ -1,7 +1,7 @@
 """`PracticeStore`: the orders, refused messages and proposals that came from practice software.
 
 `features/practice_software/` fills it. The first message creates the file, and each row has a time
-at which it expires.
+at which it expires. Refused messages and proposals wait for staff instead.
 """
 
 import json
@@ -30,10 +30,7 @@ T = TypeVar("T")
 
 
 KEPT_S = 90 * DAY_S
-"""Seconds for which proposals and the digests of messages are kept, and orders after their date."""
-
-REFUSED_S = 30 * DAY_S
-"""Seconds for which a refused message waits."""
+"""Seconds for which announcements and digests of messages are kept, and orders after their date."""
 
 STRANGER_S = 3 * DAY_S
 """Seconds for which the new ID of a patient whom this clinic has never seen waits for images."""
@@ -84,6 +81,16 @@ CREATE INDEX IF NOT EXISTS proposed_for ON proposals ({_OLD_ID});
 
 REMOVABLE = "orders", "refused", "counted", "proposals", "reports", "new_ids", "announcements"
 """The tables whose rows have names, and follow erasures."""
+
+_EXPIRING = "orders", "counted", "reports", "new_ids", "handled", "updates", "ended", "departments"
+
+_EXPIRE_ANNOUNCEMENTS = f"""
+WITH RECURSIVE proposed (id) AS (
+    SELECT {_OLD_ID} FROM proposals
+    UNION SELECT new_id FROM announcements, proposed WHERE old_id = id
+) DELETE FROM announcements WHERE expires_s < ? AND old_id NOT IN proposed
+"""
+"""SQL: it keeps those from which a waiting proposal is derived."""
 
 
 class Source(Frozen):
@@ -258,8 +265,9 @@ class PracticeStore(Component):
 
     async def _expire(self) -> None:
         if self.is_used:
-            for table in (*REMOVABLE, "handled", "updates", "ended", "departments"):
+            for table in _EXPIRING:
                 await self._rows(f"DELETE FROM {table} WHERE expires_s < ?", self.now_s())
+            await self._rows(_EXPIRE_ANNOUNCEMENTS, self.now_s())
             await self._store.empty_log()
 
     async def count_waiting(self) -> int:
@@ -406,7 +414,6 @@ class PracticeStore(Component):
     async def keep_refused(self, message: RefusedMessage, data: bytes, fault: MeshError) -> bool:
         """Keep a message for staff, only once if it is repeated. False: too many are waiting."""
         name = message.name
-        now_s = self.now_s()
         refused = replace(message, reason=_reason(fault))
 
         def work(con: Connection) -> bool:
@@ -414,8 +421,8 @@ class PracticeStore(Component):
             count, size = con.execute(others, (name,)).fetchone()
             if count >= limits.MAX_REFUSED_MESSAGES or size + len(data) > limits.MAX_REFUSED_BYTES:
                 return False
-            row = name, now_s + REFUSED_S, msgspec.json.encode(refused), data
-            con.execute("INSERT OR IGNORE INTO refused VALUES (?, ?, ?, ?)", row)
+            row = name, msgspec.json.encode(refused), data
+            con.execute("INSERT OR IGNORE INTO refused VALUES (?, NULL, ?, ?)", row)
             return True
 
         return await self._store.do(work)
@@ -510,8 +517,8 @@ class PracticeStore(Component):
         """Replace the proposals for a Patient ID."""
         stored = await self._select(Proposal, f"proposals WHERE {_OLD_ID} = ?", patient_id)
         for new in (proposal for proposal in proposals if proposal not in stored):
-            row = new.name, new.received_s + KEPT_S, msgspec.json.encode(new)
-            await self._store.execute("REPLACE INTO proposals VALUES (?, ?, ?)", *row)
+            row = new.name, msgspec.json.encode(new)
+            await self._store.execute("REPLACE INTO proposals VALUES (?, NULL, ?)", *row)
         await self.remove(
             {proposal.name for proposal in stored} - {proposal.name for proposal in proposals}
         )

@@ -5,16 +5,19 @@ from time import strftime
 
 import pytest
 
+from meshpacs.archive.index.undecided import BULK_STUDIES
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.same_person import Demographics
+from meshpacs.upgrades.steps import upgrade
 from meshpacs.web.page.todo import todo
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import instance
 from tests.node.rejections import test_rejections as rejections
+from tests.node.restrictions.test_covered_studies import hand_over, revoke
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.sample_patients import ANNA, BELA, browser, file
 
@@ -55,12 +58,77 @@ async def test_a_variant_of_a_given_name_in_another_study_may_be_a_twins(nord, t
     assert await listed(staff) == (["Two names under one Patient ID"], 1)
 
 
-async def test_a_marriage_a_foreign_id_and_an_old_study_are_no_work(nord, tmp_path):
+async def test_a_marriage_and_a_foreign_id_are_no_work(nord, tmp_path):
     foreign = file("1.3", "4711", BELA | {"IssuerOfPatientID": "CD"}, strftime("%Y%m%d"))
-    old = {"4": file("1.4", "5", ANNA), "5": file("1.5", "5", BELA)}
     married = todays(ANNA | {"PatientName": "Klee^Anna"})
-    await nord.take_in(tmp_path / "n", {"3": foreign} | old | married)
+    await nord.take_in(tmp_path / "n", {"3": foreign} | married)
     assert await listed(await browser(nord.service, tmp_path)) == ([], 0)
+
+
+async def dismissals(user):
+    return re.findall(r'action="(/todo/dismiss/\w+)"', (await user.get("/todo")).body.decode())
+
+
+@pytest.mark.parametrize(
+    ("study", "values"),
+    [("1.2", BELA), ("1.1", BELA), ("1.1", ANNA | {"PatientName": "Mutser^Anna"})],
+)
+async def test_a_doubt_in_old_studies_waits_until_it_is_dismissed(nord, tmp_path, study, values):
+    def series(number, person):
+        uid = f"{study}.{number}"
+        return {"1": instance(f"{uid}.1", study=study, series=uid, PatientID="4711", **person)}
+
+    await nord.take_in(tmp_path / "n", series(2, values))
+    staff = await browser(nord.service, tmp_path)
+    (path,) = await dismissals(staff)
+    assert (await staff.post(path, {})).headers["location"] == "/todo?done=dismissed"
+    assert (await staff.post(path, {})).status == 400
+    await nord.stop()
+    await nord.start()
+    staff = await browser(nord.service, tmp_path / "again")
+    assert await listed(staff) == ([], 0)
+    await nord.take_in(tmp_path / "m", series(3, values | {"PatientName": "Dritte^Dora"}))
+    assert await dismissals(staff)
+
+
+async def test_the_doubts_of_a_bulk_import_are_one_item(nord, tmp_path):
+    old = {
+        str(n): file(f"2.{n}", str(n // 2), (ANNA, BELA)[n % 2]) for n in range(2 * BULK_STUDIES)
+    }
+    await nord.take_in(tmp_path / "old", old)
+    await nord.take_in(tmp_path / "n", todays(BELA))
+    staff = await browser(nord.service, tmp_path)
+    assert await listed(staff) == (["Two names under one Patient ID", "Doubts in older studies"], 2)
+    _, whole, *each = await dismissals(staff)
+    assert len(each) == BULK_STUDIES
+    assert (await staff.get("/patients/2.0/correct?todo")).status == 200
+    await staff.post(whole, {})
+    assert await listed(staff) == (["Two names under one Patient ID"], 1)
+
+
+async def test_the_doubts_from_before_the_update_are_one_item(nord, tmp_path):
+    await nord.take_in(tmp_path / "n", todays(BELA) | {"3": file("1.3", "4711", IDA)})
+    await nord.stop()
+    nord.home.set_format(is_upgraded=False)
+    upgrade(nord.home)
+    await nord.start()
+    assert await listed(await browser(nord.service, tmp_path)) == (["Doubts in older studies"], 1)
+
+
+async def test_the_doubts_of_a_handover_are_one_item(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        west = await mesh.member("West", nord, issuer="WEST")
+        await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", IDA)})
+        theirs = {"2": file("1.2", "4711", ANNA), "3": file("1.3", "4711", BELA)}
+        await west.take_in(tmp_path / "w", theirs)
+        for uid in ("1.2", "1.3"):
+            await nord.fetch(uid)
+        staff = await browser(nord.service, tmp_path)
+        assert await listed(staff) == ([], 0)
+        await hand_over(nord, await revoke(nord, west), nord)
+        assert await listed(staff) == (["Doubts in older studies"], 1)
+        assert len(await dismissals(staff)) == 2  # our 4711 is not West's
 
 
 async def test_staff_correct_only_a_listed_study(nord, tmp_path):

@@ -11,8 +11,12 @@ from typing import Any
 import msgspec
 
 from meshpacs.common import limits
+from meshpacs.common.ids import DAY_S
 from meshpacs.common.structs import Component, Frozen
-from meshpacs.node.worklist.practice_store import REFUSED_S, PracticeStore, RefusedMessage
+from meshpacs.node.worklist.practice_store import PracticeStore, RefusedMessage
+
+COUNTED_S = 30 * DAY_S
+"""Seconds for which a department's counted messages are kept."""
 
 
 class Decision(StrEnum):
@@ -84,14 +88,14 @@ class DepartmentStore(Component):
             " ON CONFLICT DO UPDATE SET expires_s = ?3, decision = ?4, modality = ?5",
             department.sender,
             department.code,
-            self._store.now_s() + REFUSED_S if is_undecided else None,
+            self._store.now_s() + COUNTED_S if is_undecided else None,
             department.decision,
             department.modality,
         )
 
     async def count(self, sender: str, codes: Iterable[str]) -> None:
         """Count one message for each of these departments."""
-        rows = [(sender, code, self._store.now_s() + REFUSED_S) for code in codes]
+        rows = [(sender, code, self._store.now_s() + COUNTED_S) for code in codes]
 
         def work(con: Connection) -> None:
             con.executemany(
@@ -119,7 +123,7 @@ class DepartmentStore(Component):
         At a limit, the largest department loses its oldest message. So a busy laboratory does not
         displace the few orders of an imaging department.
         """
-        expires_s = message.received_s + REFUSED_S
+        expires_s = message.received_s + COUNTED_S
         sender = message.source.application
         digests = " ".join(digest.hex() for digest in orders)
         row = message.name, expires_s, sender, code, digests, msgspec.json.encode(message), data

@@ -171,4 +171,5 @@ class PatientCorrectionViews(Views):
 
     async def _has_changed_patient(self, study: str) -> bool:
         node = self._node
-        return study in await node.context.executor.read(studies_with_changed_patient, node)
+        changed = await node.context.executor.read(studies_with_changed_patient, node)
+        return any(study in doubt.study_uids for doubt in changed)

@@ -17,9 +17,9 @@ async def may_correct(node: WholeNode, role: UserRole, study_uid: str) -> bool:
     if not role.includes(UserRole.STAFF):
         return False
     items = await items_for(node, role)
-    uids = {*items.mixed, *items.changed, *(result.study_uid for result in items.results)}
+    uids = {result.study_uid for result in items.results}
     uids.update(dispute.study_uid for dispute in items.disputes)
-    uids.update(*(doubt.study_uids for doubt in items.doubts))
+    uids.update(*(doubt.study_uids for doubt in items.doubts.all))
     return study_uid in uids or bool(await _reports_for(node, study_uid))
 
 

@@ -1,7 +1,6 @@
-"""Finds this clinic's recent studies whose patient data disagree, within one or under one ID."""
+"""Finds this clinic's studies whose patient data disagree, within one or under one ID."""
 
 from collections.abc import Iterator
-from datetime import UTC, date, datetime, timedelta
 from itertools import combinations
 
 from meshpacs.common.structs import Frozen
@@ -11,14 +10,12 @@ from meshpacs.dataset.attributes import (
     Record,
     stripped_text,
 )
+from meshpacs.node.corrections.dismissals import key_of
 from meshpacs.node.patients.person import are_twins, patient_in
 from meshpacs.node.service import NodeService
 from meshpacs.query.mixed_studies import Decision, patient_of
 from meshpacs.query.name_likeness import Likeness, compare_parts, likeness
 from meshpacs.query.same_person import Demographics, Ids, compare, contradicts
-
-RECENT = timedelta(days=30)
-"""Older doubts are not listed, or a migrated archive would bring those of many years."""
 
 _UNCHANGED_NAMES = (
     Likeness.EQUAL,
@@ -30,41 +27,61 @@ _UNCHANGED_NAMES = (
 
 
 class Doubt(Frozen):
-    """Two patients under one Patient ID, whom staff have neither confirmed nor rejected."""
+    """Studies of this clinic whose patient is in doubt."""
 
+    key: str
+    """Identifies the item for its dismissal."""
     study_uids: tuple[str, ...]
-    """The newest study of each patient."""
-    may_be_same: bool
+    """One study, or the newest one of each of two patients with one Patient ID."""
+    may_be_same: bool = False
+
+
+def mixed_studies(node: NodeService) -> list[Doubt]:
+    """The studies with two patients. For a worker thread."""
+    uids = node.context.archive.split_studies.with_two_patients(node.patients.links.decision)
+    return [_in_study(node, uid) for uid in uids]
+
+
+def _in_study(node: NodeService, uid: str) -> Doubt:
+    return Doubt(key_of(uid, sorted(node.context.archive.patients_in_study(uid))), (uid,))
 
 
 def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
-    """The doubts about the studies that this clinic owns. For a worker thread."""
-    by_id: dict[str, dict[Demographics, Record]] = {}
-    for record in node.context.archive.studies_with_shared_id(*_recent_days(node)):
-        uid = stripped_text(record, STUDY_INSTANCE_UID)
-        patient = patient_of(record)
-        has_own_id = stripped_text(record, ISSUER_OF_PATIENT_ID) in ("", node.patients.own_issuer)
-        if has_own_id and node.ownership.owns(uid):
-            by_id.setdefault(patient.number, {})[patient] = record
-    for newest in by_id.values():
-        for one, other in combinations(newest, 2):
-            is_undecided = node.patients.links.decision(one, other) is Decision.NONE
-            records = newest[one], newest[other]
-            first, second = (stripped_text(record, STUDY_INSTANCE_UID) for record in records)
-            is_doubtful = contradicts(one, other) or are_twins(*records)
-            if is_undecided and first != second and is_doubtful:
+    """The patients with one ID whom staff have neither confirmed nor rejected. For a thread."""
+    own_issuer = node.patients.own_issuer
+    issuers = node.context.roster.issuers
+    by_id: dict[tuple[str, str], dict[Demographics, list[Record]]] = {}
+    archive = node.context.archive
+    for record, origin in archive.studies_with_shared_id(archive.predecessors()):
+        issuer = issuers.get(origin, own_issuer) if origin else own_issuer
+        if stripped_text(record, ISSUER_OF_PATIENT_ID) in ("", issuer):
+            patient = patient_of(record)
+            by_id.setdefault((patient.number, issuer), {}).setdefault(patient, []).append(record)
+
+    def newest_own(records: list[Record]) -> str:
+        uids = (stripped_text(record, STUDY_INSTANCE_UID) for record in reversed(records))
+        return next(filter(node.ownership.owns, uids), "")
+
+    for studies in by_id.values():
+        for one, other in combinations(studies, 2):
+            is_doubtful = contradicts(one, other) or are_twins(studies[one][-1], studies[other][-1])
+            if not is_doubtful or node.patients.links.decision(one, other) is not Decision.NONE:
+                continue
+            uids = newest_own(studies[one]), newest_own(studies[other])
+            if all(uids) and uids[0] != uids[1]:
                 may_be_same = not compare(one, other, Ids.ONE_ISSUER).is_other
-                yield Doubt((first, second), may_be_same)
+                yield Doubt(key_of(uids, one, other), uids, may_be_same)
 
 
-def studies_with_changed_patient(node: NodeService) -> list[str]:
+def studies_with_changed_patient(node: NodeService) -> list[Doubt]:
     """The own studies in which the name or birth date changes. For a worker thread.
 
     A list shows a study with the values that came first, which are often the wrong ones.
     """
-    rows = node.context.archive.studies_with_other_values(*_recent_days(node))
+    archive = node.context.archive
+    rows = archive.studies_with_other_values(archive.predecessors())
     uids = {uid for uid, study, images in rows if _has_changed(study, images)}
-    return sorted(filter(node.ownership.owns, uids))
+    return [_in_study(node, uid) for uid in sorted(filter(node.ownership.owns, uids))]
 
 
 def _has_changed(study: Record, images: Record) -> bool:
@@ -77,8 +94,3 @@ def _has_changed(study: Record, images: Record) -> bool:
     if (alike := likeness(*names)) is Likeness.SPELLING:  # devices differ in titles and the like
         return compare_parts(*names).are_swapped
     return alike not in _UNCHANGED_NAMES
-
-
-def _recent_days(node: NodeService) -> tuple[date, date]:
-    today = datetime.fromtimestamp(node.context.clock.wall_s(), UTC).astimezone().date()
-    return today - RECENT, today

@@ -9,6 +9,7 @@ from meshpacs.features.forwarding.views import StudyView
 from meshpacs.features.practice_software import waiting
 from meshpacs.features.practice_software.model.results import ResultState, ResultView
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.corrections.dismissals import key_of
 from meshpacs.node.corrections.disputed_studies import Dispute
 from meshpacs.node.rejections.rejections import RejectionView
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
@@ -16,6 +17,7 @@ from meshpacs.web.page.settings.modalities import count_unapproved
 from meshpacs.web.page.todo.doubtful_patients import (
     Doubt,
     doubtful_patients,
+    mixed_studies,
     studies_with_changed_patient,
 )
 from meshpacs.web.users import UserRole
@@ -30,14 +32,33 @@ WAITING_KINDS = (
 """The problems of `health` that wait for an administrator's decision, and not for a repair."""
 
 
+class Doubts(Frozen):
+    """The doubts about this clinic's patients that nobody has dismissed."""
+
+    mixed: Sequence[Doubt]
+    changed: Sequence[Doubt]
+    """The studies of one person in which the name or birth date changes."""
+    shared_ids: Sequence[Doubt]
+    backlog: Sequence[Doubt]
+    """Those of the last two kinds that come from an update, migration, import or handover.
+
+    They are one item, since they may be those of many years.
+    """
+
+    @property
+    def backlog_key(self) -> str:
+        return key_of(*(doubt.key for doubt in self.backlog))
+
+    @property
+    def all(self) -> list[Doubt]:
+        return [*self.mixed, *self.changed, *self.shared_ids, *self.backlog]
+
+
 class Items(Frozen, kw_only=True):
     """Everything that waits for one role. The fields with defaults are for administrators."""
 
-    mixed: Sequence[str]
+    doubts: Doubts
     disputes: Sequence[Dispute]
-    changed: Sequence[str]
-    """The studies of one person in which the name or birth date changes."""
-    doubts: Sequence[Doubt]
     proposals: Sequence[Proposal]
     refused: Sequence[RefusedMessage]
     results: Sequence[ResultView]
@@ -51,24 +72,28 @@ class Items(Frozen, kw_only=True):
 
     @property
     def count(self) -> int:
+        doubts = self.doubts
         listed = (
-            self.mixed, self.disputes, self.changed, self.doubts, self.proposals, self.refused,
-            self.results, self.conflicts, self.rejections, self.forwarding, self.problems,
+            doubts.mixed, doubts.changed, doubts.shared_ids, doubts.backlog[:1], self.disputes,
+            self.proposals, self.refused, self.results,
+            self.conflicts, self.rejections, self.forwarding, self.problems,
         )  # fmt: skip
         return sum(map(len, listed)) + sum(self.in_other_views.values())
+
+    def dismissed_by(self, key: str) -> list[Doubt]:
+        """The doubts that the item with this key stands for; none if it has changed or is gone."""
+        if key == self.doubts.backlog_key:
+            return list(self.doubts.backlog)
+        disputes = (Doubt(dispute.key, (dispute.study_uid,)) for dispute in self.disputes)
+        return [doubt for doubt in (*self.doubts.all, *disputes) if doubt.key == key]
 
 
 async def items_for(node: WholeNode, role: UserRole) -> Items:
     """What waits for staff, or for administrators."""
-    read = node.context.executor.read
-    archive = node.context.archive
     practice = await waiting.waiting(node, node.practice_software.hl7_senders)
-    mixed = await read(archive.split_studies.with_two_patients, node.patients.links.decision)
     items = Items(
-        mixed=mixed,
-        changed=[uid for uid in await read(studies_with_changed_patient, node) if uid not in mixed],
+        doubts=await node.context.executor.read(_doubts, node),
         disputes=await node.corrections.disputes(),
-        doubts=await read(lambda: list(doubtful_patients(node))),
         proposals=practice.proposals,
         refused=practice.refused,
         results=[
@@ -93,6 +118,27 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
         rejections=[rejection for rejection in node.rejections.all() if rejection.why],
         forwarding=await node.forwarding.undecided(),
         problems=_waiting_problems(node),
+    )
+
+
+def _doubts(node: WholeNode) -> Doubts:
+    """For a worker thread."""
+    dismissals = node.corrections.dismissals
+    mixed = mixed_studies(node)
+    in_mixed = {doubt.key for doubt in mixed}
+    others = [
+        doubt
+        for doubt in (*studies_with_changed_patient(node), *doubtful_patients(node))
+        if doubt.key not in in_mixed and doubt.key not in dismissals
+    ]
+    uids = {uid for doubt in others for uid in doubt.study_uids}
+    old = node.context.archive.backlog(uids, dismissals.updated_us)
+    single = [doubt for doubt in others if not old.issuperset(doubt.study_uids)]
+    return Doubts(
+        mixed=[doubt for doubt in mixed if doubt.key not in dismissals],
+        changed=[doubt for doubt in single if len(doubt.study_uids) == 1],
+        shared_ids=[doubt for doubt in single if len(doubt.study_uids) == 2],
+        backlog=[doubt for doubt in reversed(others) if old.issuperset(doubt.study_uids)],
     )
 
 

@@ -6,10 +6,12 @@ import trio
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.practice_software.hl7.departments import departments
 from meshpacs.features.practice_software.studies import studies_with
+from meshpacs.node.audit.messages import Event
 from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.todo.conflicts import conflict_details
 from meshpacs.web.page.todo.items import Items, items_for
@@ -83,11 +85,11 @@ class ToDoViews(Views):
     async def _study_rows(self, items: Items) -> dict[str, list[StudyRow]]:
         """For each study that a shown item names, one row for each of its patients."""
         names = self._node.names()
+        doubts = items.doubts
+        lists = doubts.mixed, doubts.changed, doubts.shared_ids, doubts.backlog
         uids = {
-            *items.mixed[:SHOWN],
-            *items.changed[:SHOWN],
+            *(uid for some in lists for doubt in some[:SHOWN] for uid in doubt.study_uids),
             *(dispute.study_uid for dispute in items.disputes[:SHOWN]),
-            *(uid for doubt in items.doubts[:SHOWN] for uid in doubt.study_uids),
             *(rejection.study_uid for rejection in items.rejections[:SHOWN]),
             *(study.study_uid for _, study in items.forwarding[:SHOWN]),
         }
@@ -96,6 +98,19 @@ class ToDoViews(Views):
             matches = await studies_with(self._node, STUDY_INSTANCE_UID, uid)
             rows[uid] = [study_row(self._node, match, names) for match in matches]
         return rows
+
+    @post("/todo/dismiss/{key}", UserRole.STAFF)
+    async def dismiss(self, request: Request) -> Response:
+        node = self._node
+        items = await items_for(node, caller_of(request).role)
+        if not (doubts := items.dismissed_by(request.path_params["key"])):
+            raise LocalFault(
+                "This item has changed, or somebody has settled it.", "Look at To do again."
+            )
+        await node.corrections.dismissals.add(doubt.key for doubt in doubts)
+        for uid in sorted({uid for doubt in doubts for uid in doubt.study_uids}):
+            node.audit.note(Event.CHANGED, uid, detail="dismissed a doubt about the patient")
+        return redirect(request, "/todo?done=dismissed")
 
     @post("/todo/rejections/{note}", UserRole.ADMINISTRATOR)
     async def decide_rejection(self, request: Request) -> Response:

@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from meshpacs.common import limits
 from meshpacs.common.disk import DiskFull
-from meshpacs.features.practice_software import waiting
+from meshpacs.features.practice_software import proposals, waiting
 from meshpacs.node.worklist.practice_store import KEPT_S
 from tests.costs import sampled
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result
@@ -132,14 +132,28 @@ async def test_a_message_may_end_in_a_byte_that_looks_like_a_space(clinic):
     assert clinic.entries()[0].description == "CT estremità"
 
 
-async def test_waiting_messages_are_limited_and_expire(clinic, monkeypatch):
+async def test_waiting_messages_are_limited_and_never_expire(clinic, monkeypatch):
     monkeypatch.setattr(limits, "MAX_REFUSED_MESSAGES", 2)
     assert {await clinic.send(order("ZZ")) for _ in range(3)} == {"AE ORC-1"}
     assert await clinic.store.count_waiting() == 2
     later_s = clinic.store.now_s() + KEPT_S
     monkeypatch.setattr(type(clinic.store), "now_s", lambda _: later_s)
     await clinic.store.worker.catch_up()
-    assert await clinic.store.count_waiting() == 0
+    assert await clinic.store.count_waiting() == 2
+
+
+async def test_a_proposal_outlasts_the_time_for_which_changes_are_remembered(clinic, monkeypatch):
+    await clinic.add_study()
+    await clinic.accept(message("ADT^A08", ANNA.replace("Anna", "Anne")))
+    (proposal,) = await clinic.store.proposals()
+    later_s = clinic.store.now_s() + 2 * KEPT_S
+    monkeypatch.setattr(type(clinic.store), "now_s", lambda _: later_s)
+    await clinic.store.worker.catch_up()
+    await proposals.refresh(clinic.node, [proposal.old.number])
+    assert await clinic.store.proposals() == [proposal]
+    await proposals.dismiss(clinic.node, proposal)
+    await clinic.store.worker.catch_up()
+    assert not await clinic.store.announced_ids()
 
 
 async def test_an_erasure_leaves_no_byte_of_the_patient_in_the_store(clinic):
