@@ -341,9 +341,12 @@ class PatientStudies(Component):
             return False
         if not (present := self._present_patients(study_uid)):
             return False
+        given = list(self._once_corrected_to(study_uid))
+        if any(not study.former and patient in found.covering(study.patient) for study in given):
+            return False  # the index lacks that correction yet, as of a copy that was hidden
         history = [
             former
-            for former in (*found.former.get(study_uid, ()), *self._once_corrected_to(study_uid))
+            for former in (*found.former.get(study_uid, ()), *given)
             if patient in found.covering(former.patient)
         ]
         return bool(history) and all(
@@ -363,7 +366,7 @@ class PatientStudies(Component):
                 yield PatientStudy(
                     study_uid,
                     self.with_issuer(patient.patient_id, note.signer or self._context.node),
-                    former=True,
+                    former=note.is_ended,
                     received=False,
                     origins=(),
                     described=Demographics(patient.patient_name, patient.birth_date),
