@@ -314,4 +314,5 @@ async def test_a_members_cd_with_our_id_gives_a_result_only_for_our_report(pract
     await send(practice.node, image(ONE, StudyDate=today()), title="IMPORTER")
     assert (await practice.settle(), practice.messages) == ([], [])
     await practice.node.service.reports.sign(ONE, "Ours.", signer="Dr. A")
-    assert (await practice.settle(), sent(practice, "OBX", 5)) == ([], ["Ours."])
+    assert (await practice.settle(), len(practice.messages)) == ([], 1)
+    assert "Addendum:\nOurs." in sent(practice, "OBX", 5)[0]
