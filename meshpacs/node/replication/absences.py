@@ -227,6 +227,10 @@ class Absences(Component):
                 return Absence(what, covered=True, percent=0)
             what = phrase("Emergency access cannot reach {name}'s restricted studies.", name=name)
             return Absence(what, until_us=back_s * SECOND)
+        if member.outdated:
+            return Absence(
+                phrase("{name} runs a version that is too old for this node.", name=name)
+            )
         back = ""
         if back_s:
             back = phrase("{name} is expected back by {time}.", name=name, time=self._time(back_s))
