@@ -92,6 +92,7 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     `dicom_json`, each match has that key, with its attributes in the DICOM JSON model.
     A Patient ID means this clinic's patient, if any. `strangers`, if present, counts the other
     people with that ID, who are listed only if `without_strangers` is false.
+    `unsought_priors` says that other clinics were not asked for a restricted patient's priors.
     `shared_ids`, if present, lists the search's Patient IDs that different people still have.
     `clinic_issuer`, if present, is the issuer of the clinic whose name was given as an issuer.
     """
@@ -155,7 +156,11 @@ def _clinic_issuer_json(node: WholeNode, query: Query) -> Json:
 
 
 def _ids_json(search: IdSearch, shared: SharedIds) -> Json:
-    found = {"strangers": len(search.strangers), "shared_ids": shared.numbers()}
+    found = {
+        "strangers": len(search.strangers),
+        "shared_ids": shared.numbers(),
+        "unsought_priors": search.has_unsought_priors,
+    }
     return {key: value for key, value in found.items() if value}
 
 

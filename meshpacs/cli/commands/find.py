@@ -182,6 +182,11 @@ def find(
             f"Left out: {plural(strangers, 'other person', 'other people')} with the Patient ID of "
             "this clinic's patient. --with-strangers lists them."
         )
+    if found.get("unsought_priors"):
+        yield (
+            "Other clinics were not asked for this patient's priors, because of a restriction or a "
+            "missing consent. To ask them, search by name."
+        )
     if keep:
         yield (KEPT if "kept" in found else "No clinic's answer is missing, so nothing is kept.")
     if advice := empty_result_hint(found, keys, _shell_key):

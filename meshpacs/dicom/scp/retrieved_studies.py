@@ -216,7 +216,7 @@ async def _relabelled_priors(
     with as_status(association.calling_title):
         matched = await association.node_service.local_matches.of_ids([patient_id])
         sought = await association.node_service.local_labels.prior_ids(patient_id, matched)
-    if sought is None:
+    if sought is None or sought.is_secret:
         return None
     key = PATIENT_ID, tuple(sorted({prior_id.number for prior_id in sought.ids}))
     answer = await _find_matches(association, key, named=sought.named, local_only=False)

@@ -10,7 +10,7 @@ from enum import Enum, auto
 
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Component, replace
+from meshpacs.common.structs import Component, asdict, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -28,7 +28,7 @@ from meshpacs.query.matching import Predicate, matches, universal
 from meshpacs.query.merge import Match
 from meshpacs.query.naming import exact_values
 from meshpacs.query.order import ACCESSION
-from meshpacs.query.query import Query
+from meshpacs.query.query import Query, UnsentQuery
 from meshpacs.query.typed_search import TypedSearch
 
 _NAMING_A_STUDY = (
@@ -61,6 +61,8 @@ class IdSearch(Component):
     _fits: Predicate = _always
     """Whether a patient has whatever name and birth date the search asks for."""
     _listed: Listed = Listed.PATIENT
+    has_unsought_priors: bool = False
+    """Whether other clinics are not asked for confirmed priors, as the patient is restricted."""
 
     def __post_init__(self) -> None:
         self.strangers: set[StudyPatient] = set()
@@ -158,21 +160,27 @@ class IdSearches(Component):
 
     async def by_text(self, search: TypedSearch, listed: Listed = Listed.PATIENT) -> IdSearch:
         """The search for the text of a search field. It also finds the confirmed priors."""
-        queries = []
+        queries: list[Query] = []
+        unsent: list[Query] = []
         further: set[tuple[str, PatientId]] = set()
         confirmed: dict[PatientId, list[Person]] = {}
         for query in search.queries:
             found = await self._replaced(query, is_typed=True)
+            further |= found
+            ids = {new for _, new in found}
             named = query.named
             for number in whole_ids(query):
                 if priors := await self._labels.prior_ids(number, {}):
                     people = await self._local_patients.with_id(number)
                     linked = [prior_id for prior_id in priors.ids if prior_id.number != number]
                     confirmed |= dict.fromkeys(linked, people)
-                    found |= {(number, prior_id) for prior_id in linked}
+                    further |= {(number, prior_id) for prior_id in linked}
+                    if not priors.is_secret or isinstance(query, UnsentQuery):
+                        ids.update(linked)
+                    elif linked:
+                        unsent.append(UnsentQuery(**asdict(_with_ids(query, linked))))
                     named = (*(named or ()), *priors.named)
-            queries.append(replace(_with_ids(query, {new for _, new in found}), named=named))
-            further |= found
+            queries.append(replace(_with_ids(query, ids), named=named))
         widened = replace(search, former_ids=tuple(further))
 
         def is_wanted(record: Record) -> bool:
@@ -187,12 +195,13 @@ class IdSearches(Component):
 
         has_ids = any(PATIENT_ID in dict(query.keys) for query in queries)
         return IdSearch(
-            tuple(queries),
+            (*queries, *unsent),
             self._local_patients,
             is_wanted,
             is_found_by_id if has_ids else None,
             widened.has,
             listed,
+            has_unsought_priors=bool(unsent),
         )
 
     async def _replaced(self, query: Query, *, is_typed: bool) -> set[tuple[str, PatientId]]:

@@ -39,6 +39,8 @@ class PriorIds(NamedTuple):
     """The local ID, and those that are linked with it or match it."""
     named: tuple[NamedPatient, ...]
     """The spellings by which separate practices are asked."""
+    is_secret: bool = False
+    """Whether only this archive may be asked by these IDs."""
 
 
 class _LastUse(NamedTuple):
@@ -77,7 +79,7 @@ class LocalLabels(Component):
         """The IDs of the local patient with this one; None if no priors are to be sought.
 
         As for the timeline, other clinics are not asked about a patient who is restricted, or
-        lacks a required consent.
+        lacks a required consent: their own ID would tell them that the patient is treated here.
         """
         has_links = self._patients.links.has_links(number)
         with_id = await self._local_patients.with_id(number) if has_links else []
@@ -89,8 +91,10 @@ class LocalLabels(Component):
         }
         people += matches.values()
         ids = tuple(dict.fromkeys(patient_id for person in people for patient_id in person.numbers))
-        if not ids or await self._naming.kept_inside(ids):
+        if not ids:
             return None
+        if await self._naming.kept_inside(ids):
+            return PriorIds(ids, (), is_secret=True)
         people = await self._patients.with_all_names(people)
         named = await self._patients.name(
             [patient for person in people for patient in person.described]

@@ -133,6 +133,10 @@ class Patients(Component):
     """Like `name`, but only for the patients whom this clinic has named already."""
     has_separate_practices: Callable[[], bool] = lambda: True
     """Returns whether some member limits which clinics may read its studies."""
+    strangers_among: Callable[[Collection[StudyPatient]], Awaitable[Collection[StudyPatient]]] = (
+        _none
+    )
+    """Returns those who have a Patient ID that means somebody else here; see `LocalPatients`."""
     is_matching_on: Callable[[], bool] = lambda: False
     """Returns the setting `priors.matching`."""
 
@@ -488,7 +492,10 @@ class Patients(Component):
                 if silent
                 else "Check whether the Patient ID belongs to another clinic.",
             )
-        return matches
+        if patient_id.issuer != self.issuer():
+            return matches
+        strangers = await self.strangers_among({patient_in(match.record) for match in matches})
+        return [match for match in matches if patient_in(match.record) not in strangers] or matches
 
     async def study_uids(self, patient_id: PatientId) -> tuple[str, ...]:
         """The studies with a Patient ID, and those with linked ones.

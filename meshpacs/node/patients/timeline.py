@@ -30,6 +30,7 @@ from meshpacs.query.name_likeness import MAX_CHARACTERS, is_full_name
 from meshpacs.query.naming import is_distinct
 from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import Absence, NamedPatient, Query, Status
+from meshpacs.query.same_person import compare
 from meshpacs.query.typed_names import name_key
 
 _CLOSEST = Relation.REJECTED, Relation.SAME, Relation.POSSIBLE, Relation.SIMILAR, Relation.OTHER
@@ -196,7 +197,7 @@ async def _find_timelines(
         candidates = {id(m): m for key in keys for m in by_key.get(key, ())}.values()
         timeline = Timeline(
             person,
-            _related_studies(person, candidates),
+            await _without_strangers(patients, person, _related_studies(person, candidates)),
             missing=answers.missing,
             withholding=answers.withholding,
             unsought=not_asked.why if not_asked else _placeholder(person),
@@ -298,6 +299,17 @@ def _related_studies(
         judged = match, person.relation(match)
         best[key] = min(best.get(key, judged), judged, key=lambda pair: _CLOSEST.index(pair[1]))
     return tuple(pair for pair in best.values() if pair[1] is not Relation.OTHER)
+
+
+async def _without_strangers(
+    patients: Patients, person: Person, studies: tuple[tuple[Match, Relation], ...]
+) -> tuple[tuple[Match, Relation], ...]:
+    """Leave out the strangers who are possible only because they have the person's ID."""
+    own = person.patient
+    possible = {patient_in(m.record) for m, relation in studies if relation is Relation.POSSIBLE}
+    others = {one for one in possible if one.number == own.number and compare(own, one).is_other}
+    strangers = await patients.strangers_among(others) if others else ()
+    return tuple(pair for pair in studies if patient_in(pair[0].record) not in strangers)
 
 
 async def _matched_by(

@@ -4,6 +4,7 @@ import io
 import json
 import tarfile
 from contextlib import asynccontextmanager
+from datetime import date
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -18,13 +19,16 @@ from meshpacs.dicom.scp import retrieved_studies
 from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.node.local_ids.id_search import Listed
 from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.patients.timeline import find_timelines
+from meshpacs.node.search.study_search import find_text
 from meshpacs.query.parser import parse_query
+from meshpacs.query.typed_search import read_search
 from tests.dicom.running_server import FakeAeRegistry, running_server
 from tests.dicom.scp.dates import today
 from tests.dicom.scp.test_c_find import find
 from tests.node.readers.practices import listed, receive
 from tests.node.stored_files import store
-from tests.node.whole_nodes import local_mesh
+from tests.node.whole_nodes import ALL_STUDIES, local_mesh
 from tests.web.dicomweb.test_patient_root import uids
 from tests.web.dicomweb.web_client import web_client
 from tests.web.page.sample_patients import ANNA, BELA, browser, file
@@ -238,3 +242,32 @@ def test_a_new_workstation_gets_local_ids_and_a_listed_ae_stays(tmp_path, option
     assert add_ae(registry, "AE", "192.0.2.7:104", **options).local_ids is has_local_ids
     assert add_ae(registry, "AE", "192.0.2.7", services=("get",)).local_ids is has_local_ids
     assert add_ae(registry, "AE", "192.0.2.7", local_ids=True).local_ids
+
+
+async def test_a_strangers_cd_is_neither_a_prior_nor_in_the_way_of_commands(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        await store(nord, "CT1", file("1.1", "7", ANNA | HERE, today()))
+        await nord.take_in(tmp_path / "cd", {"2": file("1.2", "7", BELA | HOSPITAL)})
+        patients = nord.service.patients
+        anna = await patients.person_with(PatientId("7", ""))
+        assert study_uid_of(anna.study) == "1.1"
+        (timeline,) = await find_timelines(patients, [anna])
+        assert [study_uid_of(match) for match, _ in timeline.studies] == ["1.1"]
+
+
+async def test_a_restricted_patients_id_finds_her_priors_only_here_and_says_so(tmp_path):
+    async with two_clinics(tmp_path) as (nord, sued):
+        cd = file("1.2", "H1", ANNA | {"IssuerOfPatientID": "HOSPITAL"})
+        await nord.take_in(tmp_path / "n", {"1": file("1.1", "7", ANNA), "2": cd})
+        await sued.take_in(tmp_path / "s", {"3": file("1.3", "S9", ANNA)})
+        for other in "1.2", "1.3":
+            await nord.service.patients.decide("1.1", other, "staff", same=True)
+        await nord.service.restrictions.restrict("7")
+        search = await nord.service.id_searches.by_text(read_search("7", (), date(2027, 1, 1)))
+        found = await find_text(
+            nord.service.finder, search, ALL_STUDIES, None, local_only=False, budget_us=None
+        )
+        assert sorted(map(study_uid_of, found.matches)) == ["1.1", "1.2"]
+        assert search.has_unsought_priors
+        assert found.complete

@@ -289,6 +289,7 @@ class Studies(Views):
                     texts_of(request), search, found, states, over=found.ended
                 )
                 listed |= {"strangers": len(typed.strangers), "kept": kept}
+                listed["has_unsought_priors"] = typed.has_unsought_priors
                 parts = {
                     part: self._writer.write(request, f"study_{part}.html", **listed)
                     for part in ("rows", "state", "pager")
