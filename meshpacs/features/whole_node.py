@@ -24,9 +24,9 @@ class WholeNode(NodeService):
         self.reviews, self.collections, self.datasets, self.cases, self.publishing = (
             research.set_up(self)
         )
-        self.exports, self.exported_decisions = export.set_up(self, self.reviews)
         self.attachments = attachments.set_up(self)
         self.reports = reports.set_up(self, self.attachments)
+        self.exports, self.exported_decisions = export.set_up(self, self.reviews, self.reports)
         self.questions = questions.set_up(self, self.reports)
         self.share_rules, self.browser_relay, self.signed_manifests = sharing.set_up(self)
         self.practice_software = practice_software.set_up(self, self.reports, self.migration)

@@ -48,7 +48,10 @@ def show(study_uid: str, home: Home) -> Output:
         yield _heading(entry)
         text = "A PDF document. Open it on the web page." if entry["is_pdf"] else entry["text"]
         yield from (f"    {line}" for line in text.splitlines())
-    if not document["reports"]:
+    if clinics := ", ".join(document["unheard"]):
+        warning = "unheard" if document["reports"] else "none_unheard"
+        yield labels("reports")[warning].format(clinics=clinics)
+    elif not document["reports"]:
         yield "No clinic that answers has a report of this study."
 
 

@@ -20,6 +20,7 @@ from meshpacs.deidentification.pseudonyms import KEY_BYTES
 from meshpacs.deidentification.views import ReviewView
 from meshpacs.features.export.deidentified import DeidentifiedMedium
 from meshpacs.features.export.medium import Medium, SelectedStudy
+from meshpacs.features.reports.reports import Reports
 from meshpacs.features.research.reviews import reviews
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
@@ -45,6 +46,7 @@ class Exports(Component):
     _transcoder: Transcoder
     _reviews: reviews.Reviews
     _recipients: Recipients
+    _reports: Reports
 
     def __post_init__(self) -> None:
         self.archive_lock = trio.Lock()
@@ -60,7 +62,13 @@ class Exports(Component):
         missing, unheard = await self._fetch(study_uids, patient_id)
         with noted_as("for the patient"):
             selected = [await self._open(LocalUser(), uid, (), missing[uid]) for uid in missing]
-        selected = [await self._context.executor.read(_readable, study) for study in selected]
+        selected = [
+            replace(
+                await self._context.executor.read(_readable, study),
+                unheard=await self._reports.absent_owners.ask(study.study.uid),
+            )
+            for study in selected
+        ]
         if not any(study.entries for study in selected):
             raise Unavailable("No image of these studies can be read.", "See `meshpacs health`.")
         omitted = await self.count_matching_priors(selected[0].study.uid) if patient_id else 0
@@ -155,8 +163,10 @@ class Exports(Component):
 
     async def for_link(self, study_uid: str, series: Collection[str]) -> Medium:
         """Export a study as this archive has it, or some series, for the visitor of a link."""
+        unheard = await self._reports.update_copy(study_uid)
         with noted_as("downloaded by a link"):
-            return self._medium([await self._open(LinkVisitor(), study_uid, series)], ())
+            selected = await self._open(LinkVisitor(), study_uid, series)
+        return self._medium([replace(selected, unheard=unheard)], ())
 
     async def _studies_of(self, patient_id: str) -> tuple[list[str], set[str]]:
         """The studies of a patient, and the clinics that may have more."""

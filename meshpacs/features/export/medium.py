@@ -23,7 +23,7 @@ import trio
 from meshpacs.common.errors import LocalFault, MeshError, Refused
 from meshpacs.common.instances import InstanceEntry, study_root
 from meshpacs.common.limits import MAX_EXPORT_CONVERTED_BYTES, MAX_EXPORT_PICTURES, MAX_KEY_IMAGES
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.tally import NotDone, Tally
 from meshpacs.dataset import uids
 from meshpacs.features.export.dicomdir import KEYS, Record, file_record, record, write_dicomdir
@@ -62,6 +62,8 @@ class SelectedStudy(Frozen):
     """Instances that could not be fetched."""
     unreadable: tuple[NotDone, ...] = ()
     """Instances that are here, and not among `entries`."""
+    unheard: tuple[str, ...] = ()
+    """Names of the clinics that may have later reports."""
 
     @property
     def lacking(self) -> int:
@@ -154,7 +156,8 @@ class Medium:
         )
         self._studies.append(view)
         entries = [instance.entry for instances in all_series for instance in instances]
-        view.included = await self._context.executor.read(included_reports, study, entries)
+        included = await self._context.executor.read(included_reports, study, entries)
+        view.included = replace(included, unheard=selected.unheard)
         await self._write_key_images(new_file, study, entries, view)
         own = (
             report for report in view.included.reports if report.source is not ReportSource.OTHER

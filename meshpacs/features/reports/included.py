@@ -24,6 +24,8 @@ class IncludedReports(Frozen, kw_only=True):
     """The UIDs of the reports that are followed by one that the reader does not get."""
     with_lost_images: frozenset[str] = frozenset()
     """The UIDs of the reports that cover images which the study no longer has."""
+    unheard: tuple[str, ...] = ()
+    """Names of the clinics that have not answered, and may have later reports."""
     has_no_images: bool = False
     has_late_images: bool = False
 

@@ -5,7 +5,7 @@ reports are known only here.
 """
 
 from collections import Counter
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 from datetime import UTC, datetime, timedelta
 from itertools import filterfalse
 from typing import Self
@@ -18,6 +18,7 @@ from meshpacs.dataset.attributes import (
     Level,
     tag_of,
 )
+from meshpacs.features.reports.absent_owners import Absent, AbsentOwners, absent_among
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.person import study_uid_of
@@ -40,6 +41,7 @@ class ReportStates(Frozen):
     """One of `FILTERS`, or empty."""
     _drafted: set[str]
     _signed: set[str]
+    _absent_owners: AbsentOwners
 
     @classmethod
     async def read(cls, node: NodeService, reports: Reports, wanted: str = "") -> Self:
@@ -48,7 +50,7 @@ class ReportStates(Frozen):
         store = reports.store
         drafted = await store.studies(signed=False)
         signed = await store.studies(signed=True)
-        return cls(node, wanted, drafted, signed)
+        return cls(node, wanted, drafted, signed, reports.absent_owners)
 
     @property
     def unlisted_drafts(self) -> set[str]:
@@ -96,6 +98,16 @@ class ReportStates(Frozen):
             states.pop(uid, None)
         return states
 
+    async def shown(self, matches: Collection[Match], absent: Absent) -> dict[str, ReportState]:
+        """Like `of`, but a state is unknown if the `absent` members may know a later one."""
+        return await self._with_unknown(await self.of(matches), matches, absent)
+
+    async def _with_unknown(
+        self, states: dict[str, ReportState], matches: Collection[Match], absent: Absent
+    ) -> dict[str, ReportState]:
+        doubtful = await self._absent_owners.in_list(matches, absent) - self._drafted - self._signed
+        return states | dict.fromkeys(doubtful & states.keys(), ReportState.UNKNOWN)
+
     async def _from_elsewhere(self, matches: Iterable[Match]) -> list[str]:
         """The UIDs of those studies that only other clinics own."""
         context = self._node.context
@@ -130,7 +142,10 @@ class ReportStates(Frozen):
         return replace(search, queries=tuple(queries))
 
     async def filtered(self, found: FoundStudies) -> tuple[FoundStudies, dict[str, ReportState]]:
-        """The studies of a page that pass the filter, and their states."""
+        """The studies of a page that pass the filter, and their `shown` states.
+
+        The filter goes by the copies of an absent owner, so that no work leaves the reading list.
+        """
         states = await self.of(found.matches)
 
         def passes(uid: str) -> bool:
@@ -140,8 +155,9 @@ class ReportStates(Frozen):
                 return self._wanted in ("", ReportState.UNREAD)
             return self._wanted in ("", states.get(uid))
 
-        matches = (match for match in found.matches if passes(study_uid_of(match)))
-        return replace(found, matches=tuple(matches)), states
+        matches = tuple(match for match in found.matches if passes(study_uid_of(match)))
+        absent = absent_among((*found.missing, *found.covered))
+        return replace(found, matches=matches), await self._with_unknown(states, matches, absent)
 
     async def confirmed(self, found: FoundStudies, restricted: Container[str]) -> FoundStudies:
         """A filtered page with the states that all holders give. A copy's may be out of date."""

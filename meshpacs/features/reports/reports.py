@@ -20,6 +20,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.uids import uid_from
 from meshpacs.features.attachments.attachments import Attachments, is_pdf_file
+from meshpacs.features.reports.absent_owners import AbsentOwners
 from meshpacs.features.reports.archived import following
 from meshpacs.features.reports.documents import (
     check_size,
@@ -27,6 +28,7 @@ from meshpacs.features.reports.documents import (
     report_text,
     unknown_key_image,
 )
+from meshpacs.features.reports.included import by_uid
 from meshpacs.features.reports.marks import KeyViews
 from meshpacs.features.reports.measurements import Measurements
 from meshpacs.features.reports.needs import ReportNeeds
@@ -44,7 +46,9 @@ from meshpacs.features.reports.views import (
     KeyImages,
     ReportSource,
     ReportView,
+    StudyReports,
 )
+from meshpacs.json_xml.keywords import text_in
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
@@ -71,6 +75,9 @@ from meshpacs.query.reported_images import (
 DELIVERY_S = 3.0
 """Seconds that a signer waits for the study's owner. Delivery then goes on in the background."""
 
+FETCH_S = 5.0
+"""Seconds that a reader waits for the files of reports. The next reading continues the fetch."""
+
 
 class Reports(Component):
     _finder: Finder
@@ -92,6 +99,7 @@ class Reports(Component):
         self._archived = self.submissions.archived
         self.measurements = Measurements(self.store, self._origin, self._erased)
         self._context.events.moved.add(self.measurements.follow_move)
+        self.absent_owners = AbsentOwners(self._finder, self._ownership, self._manifests)
         self._signing = trio.Lock()
 
     # ------------------------------------------------------------ reading
@@ -100,46 +108,94 @@ class Reports(Component):
         """A study's reports in this archive, the oldest first. Nothing is audited."""
         return await self._archived.of_study(study_uid)
 
-    async def of_study(self, study_uid: str) -> list[ReportView]:
+    async def of_study(self, study_uid: str) -> StudyReports:
         """A study's reports at the clinics that answer, and then the undelivered ones.
+
+        They are fetched, so that they stay available like images that were viewed.
 
         Raises:
             Withheld: no clinic shows the study, and this one has written nothing about it.
         """
+        found = await self._find(study_uid)
+        if lacking := await self._not_here(study_uid, found.reports):
+            await self.submissions.fetch(study_uid, lacking, FETCH_S)
+        return found
+
+    async def update_copy(self, study_uid: str) -> tuple[str, ...]:
+        """Fetch the later reports of another clinic's study, for a reader of this archive alone.
+
+        Returns the names of the clinics that may have reports which are still not here.
+        """
+        if not (others := await self.absent_owners.other_owners(study_uid)):
+            return ()
+        with suppress(MeshError), without_names():
+            found = await self.of_study(study_uid)
+            if not await self._not_here(study_uid, found.reports):
+                return found.unheard
+        return others
+
+    async def _not_here(self, study_uid: str, reports: Sequence[ReportView]) -> frozenset[str]:
+        """The UIDs of those reports that their owner has stored, and this archive lacks."""
+        if not (uids := frozenset(report.uid for report in reports if not report.waits_for)):
+            return uids
+        here = await self._context.executor.read(self._context.archive.entries_of, study_uid, uids)
+        return uids - {entry.sop_uid for entry in here}
+
+    async def _find(self, study_uid: str) -> StudyReports:
+        """Like `of_study`, but without a fetch."""
         if not is_uid(study_uid):
             raise LocalFault("This is not a Study Instance UID.", "Copy one from a search.")
         waiting = await self.store.signed(study_uid)
-        found = []
         has_written = bool(await self.store.origins(study_uid))
+        query = Query(Level.SERIES, ((STUDY_INSTANCE_UID, (study_uid,)),), (MODALITY,))
+        found = await self._finder.find_quickly(query)
+        reports = list[ReportView]()
+        failing = set[NodeId]()
         try:
-            found = await self._in_mesh(study_uid)
+            reports, failing = await self._in_series(study_uid, found.matches)
         except Withheld:
             if not has_written:
                 raise
-        known = {report.uid for report in found}
+        known = {report.uid for report in reports}
         submitted = [self.submissions.view(row) for row in waiting if row.report.uid not in known]
-        return found + submitted
+        modalities = {first_text(match.record, MODALITY) for match in found.matches}
+        absent = await self.absent_owners.in_result(study_uid, found)
+        return StudyReports(
+            reports=reports + submitted,
+            unheard=tuple(sorted({*absent, *map(self._context.name_of, failing)})),
+            has_no_images=bool(modalities) and modalities <= NO_IMAGES,
+        )
 
-    async def _in_mesh(self, study_uid: str) -> list[ReportView]:
-        query = Query(Level.SERIES, ((STUDY_INSTANCE_UID, (study_uid,)),), (MODALITY,))
-        if not (found := (await self._finder.find_quickly(query)).matches):
+    async def _in_series(
+        self, study_uid: str, found: Sequence[Match]
+    ) -> tuple[list[ReportView], set[NodeId]]:
+        """Read the reports in the series that a query has found, here or at their holders.
+
+        Also returns the holders of the series that nobody has sent.
+        """
+        if not found:
             raise Withheld
         series = [
             match for match in found if first_text(match.record, MODALITY) in REPORT_MODALITIES
         ]
-        if all(self._context.node in match.holders for match in series):
+        own = self._context.node
+        if all(own in match.holders and own not in match.partial for match in series):
             await self._gate.open(LocalUser(), study_uid, Event.OPENED if series else None)
-            return await self.stored(study_uid)
+            return await self.stored(study_uid), set()
         uids = frozenset(first_text(match.record, SERIES_INSTANCE_UID) for match in series)
         metadata = await self._retrievals.find_metadata(study_uid, series=uids)
+        documents = await trio.to_thread.run_sync(by_uid, metadata.documents())
+        sent = {text_in(document, "SeriesInstanceUID") for document in documents.values()}
+        unsent = [m for m in series if first_text(m.record, SERIES_INSTANCE_UID) not in sent]
+        failing = {node for match in unsent for node in match.holders} - {own}
         reports = await trio.to_thread.run_sync(read_reports, metadata.documents())
         if not any(report.is_program_result for report in reports):
-            return reports
+            return reports, failing
         # Only the manifests say whether an older release has stored such a document as final.
-        holders = {node for match in series for node in match.holders} - {self._context.node}
+        holders = {node for match in series for node in match.holders} - {own}
         await ask_manifests(self._context, self._manifests, study_uid, sorted(holders), own=False)
         unmarked = await self._context.executor.read(self._archived.unmarked, study_uid)
-        return await trio.to_thread.run_sync(read_reports, metadata.documents(), unmarked)
+        return await trio.to_thread.run_sync(read_reports, metadata.documents(), unmarked), failing
 
     # ------------------------------------------------------------ writing
 
@@ -188,7 +244,7 @@ class Reports(Component):
         check_size(text, key_images, key_views)
         uid = uid_from(ascii((context.node, study_uid, key, signer, text, key_images, *key_views)))
         async with self._signing, self._unnamed(study_uid):
-            earlier = {report.uid: report for report in await self.of_study(study_uid)}
+            earlier = {report.uid: report for report in (await self._find(study_uid)).reports}
             if uid in earlier:
                 return earlier[uid]
             if seen is not None and earlier.keys() - set(seen):

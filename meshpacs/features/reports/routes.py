@@ -5,7 +5,12 @@ from meshpacs.node.core.routes import Routes
 
 ROUTES = Routes()
 
-ROUTES.call("POST /v1/reports", "reports", Reports.of_study, "reports")
+
+@ROUTES.add("POST /v1/reports")
+async def _reports(reports: Reports, *, study_uid: str) -> object:
+    """`unheard` names the clinics that have not answered, and may have later reports."""
+    found = await reports.of_study(study_uid)
+    return {"reports": found.reports, "unheard": found.unheard}
 
 
 @ROUTES.add("GET /v1/reports/open")

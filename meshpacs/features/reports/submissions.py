@@ -111,7 +111,7 @@ class Submissions(Component):
             has_left = self._ownership.has_left(owner)
             match ReportAnswer(refused=True) if has_left else await self._submit(signed, owner):
                 case ReportAnswer(stored=True):
-                    await self._fetch(report)
+                    await self.fetch(report.study_uid, frozenset({report.uid}), ANSWER_S)
                     await self.store.remove(report.study_uid, report.uid)
                 case ReportAnswer(refused=True):
                     await self._note_refusal(report, "left" if has_left else "refused")
@@ -141,11 +141,10 @@ class Submissions(Component):
         answers = await ask_members(context.connections, [owner], ask, ANSWER_S, "holder_silent")
         return answers[owner]
 
-    async def _fetch(self, report: ReportView) -> None:
-        """Fetch the stored report, so that it can be read here while its owner is off."""
-        with trio.move_on_after(ANSWER_S), suppress(MeshError), without_names():
-            wanted = frozenset({report.uid})
-            async with self._retrievals.retrieve(report.study_uid, instances=wanted) as instances:
+    async def fetch(self, study_uid: str, uids: frozenset[str], within_s: float) -> None:
+        """Try to fetch stored reports, so that they can be read here while their owner is off."""
+        with trio.move_on_after(within_s), suppress(MeshError), without_names():
+            async with self._retrievals.retrieve(study_uid, instances=uids) as instances:
                 async for _ in instances:
                     pass
 

@@ -18,6 +18,8 @@ class ReportState(StrEnum):
     """The study has images that its report does not cover. It counts as unread."""
     DRAFT = "draft"
     REPORTED = "reported"
+    UNKNOWN = "unknown"
+    """The study's owner does not answer, and may have later reports than its copies."""
 
 
 class ReportStatus(StrEnum):
@@ -83,6 +85,16 @@ class ReportView(Frozen, kw_only=True):
     """Another program has made the document, and it is not final. So it is not the report."""
     program: str = ""
     """The manufacturer and model of the other program that has made the document."""
+
+
+class StudyReports(Frozen, kw_only=True):
+    """The reports of a study that can be reached."""
+
+    reports: list[ReportView]
+    unheard: tuple[str, ...] = ()
+    """Names of the clinics that have not answered, and may have later ones."""
+    has_no_images: bool = False
+    """The clinics that answer have only the study's reports, letters and measurements."""
 
 
 class DraftView(Frozen):

@@ -68,6 +68,11 @@ class Timeline(Frozen):
         """The members in `missing` whose studies were not all searched at others."""
         return [n for n in self.missing if not (n in self.absences and self.absences[n].covered)]
 
+    @property
+    def absent(self) -> dict[NodeId, Absence | None]:
+        """The members in `missing`, each with its entry in `absences` if it has one."""
+        return {node: self.absences.get(node) for node in self.missing}
+
     def of(self, relation: Relation) -> list[Match]:
         return [match for match, its_relation in self.studies if its_relation is relation]
 

@@ -206,12 +206,13 @@ class SharedStudy:
         """The reports in the shared series, with the key images in those series."""
         study = await self._study(request)
         series = _viewing(request).share.series
+        unheard = await self._node.reports.update_copy(study.uid)
 
         def work() -> IncludedReports:
             shared = [
                 entry for entry in study.entries() if not series or entry.series_uid in series
             ]
-            return included_reports(study, shared)
+            return replace(included_reports(study, shared), unheard=unheard)
 
         included = await self._node.context.executor.read(work)
         return JSONResponse(for_viewer(texts_of(request), included))

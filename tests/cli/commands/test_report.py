@@ -29,5 +29,7 @@ def test_a_signed_report_survives_kills_and_is_signed_once(tmp_path):
         assert reader.run("report", "list") == {"drafts": [], "undelivered": [signed]}
         reader.run("report", "discard", STUDY, signed["uid"], codes=(2,))
         assert reader.run(*sign) == signed
-        (shown,) = reader.run("report", "show", STUDY)["reports"]
+        found = reader.run("report", "show", STUDY)
+        assert len(found["unheard"]) == 1
+        (shown,) = found["reports"]
         assert (shown["text"], shown["signer"]) == (TEXT, SIGNER)

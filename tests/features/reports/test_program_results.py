@@ -47,16 +47,16 @@ async def nord(mesh):
     return await mesh.founder(issuer="NORD")
 
 
-async def check(node, folder, *, reported=(), unread=()):
+async def check(node, folder, *, reported=(), unread=(), has_owner=True):
     """Assert that the list, its filters and the documents agree on the states of all studies."""
     person = await browser(node.service, folder)
     states = dict.fromkeys(reported, "reported") | dict.fromkeys(unread, "unread")
     for wanted in ("", "reported", "unread"):
         assert await listed(person, wanted) == {
-            u: s for u, s in states.items() if wanted in ("", s)
+            u: s if has_owner else "unknown" for u, s in states.items() if wanted in ("", s)
         }
     for uid in states:
-        reports = await node.service.reports.of_study(uid)
+        reports = (await node.service.reports.of_study(uid)).reports
         assert any(each.status.is_final for each in reports) == (uid in reported)
 
 
@@ -84,7 +84,7 @@ async def test_a_result_is_shown_but_not_printed_and_replaces_no_report(nord, tm
     earlier = item(ReferencedSeriesSequence=[item(ReferencedSOPSequence=[reference(signed.uid)])])
     later = analysed("1.1", SOPInstanceUID="1.1.9.2", PredecessorDocumentsSequence=[earlier])
     await nord.take_in(tmp_path / "later", later)
-    assert (await nord.service.reports.of_study("1.1"))[2:] == [signed]
+    assert (await nord.service.reports.of_study("1.1")).reports[2:] == [signed]
     person = await browser(nord.service, tmp_path / "web")
     panel = (await person.get("/images/1.1/reports")).body.decode()
     assert all(each in panel for each in ("Result of a program", "Lung AI", TEXT))
@@ -126,7 +126,7 @@ async def test_a_stored_document_keeps_its_status_in_any_index_and_clinic(mesh, 
     for uid in ("1.1", "1.2"):
         await holder.fetch(uid)
     await nord.stop()
-    await check(holder, tmp_path / "without the owner", **states)
+    await check(holder, tmp_path / "without the owner", has_owner=False, **states)
 
 
 @pytest.mark.expensive

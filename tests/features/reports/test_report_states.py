@@ -56,7 +56,7 @@ async def test_only_a_final_report_counts_also_beside_an_older_copy(tmp_path):
         await nord.service.attachments.attach("1.4", PDF, "18748-4")
         await reports.save_draft(DraftView("d", "1.4", "max", "Stays at Nord"))
         await sued.service.reports.save_draft(DraftView("d", "1.5", "eva", "Begun"))
-        assert await sued.service.reports.of_study("1.1") == [signed]
+        assert (await sued.service.reports.of_study("1.1")).reports == [signed]
 
         person = await browser(sued.service, tmp_path / "web")
         states = {"reported": "127", "unread": "34", "draft": "5"}

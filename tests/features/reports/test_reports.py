@@ -51,7 +51,7 @@ async def test_a_report_and_its_addendum_are_valid_and_keep_their_text(nord, tmp
     reports, marked = nord.service.reports, ((image_of(nord), 0),)
     first = await reports.sign("1.1", TEXT, signer=SIGNER, key_images=marked)
     second = await reports.sign("1.1", "a\r\nb\0c\r" + "ä" * 90_000, signer="A=B\\C")
-    assert await reports.of_study("1.1") == [first, second]
+    assert (await reports.of_study("1.1")).reports == [first, second]
     assert (first.text, first.signer, first.key_images) == (TEXT, SIGNER, marked)
     assert (second.text, second.predecessor) == ("a\nb c\n" + "ä" * 90_000, first.uid)
     await validated(nord, second, tmp_path / "out")

@@ -40,7 +40,7 @@ async def sign(node, text=TEXT):
 async def test_the_signer_gains_no_right_and_a_third_clinic_sees_nothing(three):
     signed = await sign(three.sued)
     await until(lambda: all(map(has_report, three.running)))
-    (stored,) = await three.west.service.reports.of_study(STUDY)
+    (stored,) = (await three.west.service.reports.of_study(STUDY)).reports
     assert (stored.uid, stored.text, stored.clinic) == (signed.uid, TEXT, "Sued")
     assert await sign(three.sued) == stored
     for node in three.running:
@@ -138,7 +138,7 @@ async def test_an_owner_with_an_older_release_is_named(three):
     )
     reports, signed = three.sued.service.reports, await sign(three.sued)
     await reports.submissions.worker.catch_up()
-    assert [each.refusal for each in await reports.of_study(STUDY)] == ["old_release"]
+    assert [each.refusal for each in (await reports.of_study(STUDY)).reports] == ["old_release"]
     assert "West has not accepted" in str(await reports.submissions.problems())
     await reports.discard(STUDY, signed.uid)
-    assert await reports.of_study(STUDY) == []
+    assert (await reports.of_study(STUDY)).reports == []

@@ -166,6 +166,8 @@ def _texts(result: Result) -> Iterator[str]:
     signer = ", ".join(filter(None, (report.signer, report.clinic)))
     yield f"{kind} vom {signed:%d.%m.%Y %H:%M}, {signer}:"
     yield from report.text.splitlines()
+    if clinics := ", ".join(result.unheard):
+        yield f"Keine Antwort von {clinics}. Dort kann es weitere Befunde oder Nachträge geben."
 
 
 def _day_first(date: str) -> str:

@@ -29,6 +29,8 @@ REPORT = "18748-4", "Diagnostic imaging study", "LN"
 
 WITHDRAWN = "Withdrawn: a report or an image sent for this examination may not be this patient's."
 
+UNHEARD = "No answer from {clinics}. A further report or addendum may exist there."
+
 
 def result_message(result: Result, config: Config, now: datetime) -> bytes:
     """The message in the version and character set of its order; in UTF-8 if it needs that."""
@@ -72,7 +74,7 @@ def _segments(result: Result, accession_field: int) -> Iterator[codec.Fields]:
         20: order.repeated("step_id"), 24: "RAD", 25: status, accession_field: accession,
     }  # fmt: skip
     observations = [
-        ("FT", REPORT, "\n\n".join(_texts(reports)), status),
+        ("FT", REPORT, "\n\n".join(_texts(result)), status),
         ("RP", LINK, result.link, "F"),
         ("ST", STUDY, result.study_uid, "F"),
     ]
@@ -96,13 +98,16 @@ def _segments(result: Result, accession_field: int) -> Iterator[codec.Fields]:
         yield "OBX", {1: str(number), 2: kind, 3: code, 5: value, 11: state}
 
 
-def _texts(reports: tuple[ReportView, ...]) -> Iterator[str]:
+def _texts(result: Result) -> Iterator[str]:
     """The texts of all reports so far, as a corrected result replaces the receiver's text."""
+    reports = result.reports
     for report in reports:
         signature = f"\n-- {report.signer}, {_signed(report):%Y-%m-%d %H:%M}" if reports[1:] else ""
         text = "See the PDF document in the study." if report.is_pdf else report.text
         heading = "Addendum:\n" if report.is_addendum else ""
         yield heading + text + signature
+    if result.unheard:
+        yield UNHEARD.format(clinics=", ".join(result.unheard))
 
 
 def _signed(report: ReportView) -> datetime:

@@ -83,6 +83,8 @@ class Result(Frozen):
     """The study's reports: the earlier ones that the new one adds to, and then the new one."""
     withdraws: tuple[str, ...] | None = None
     """For a withdrawal, the digests of the messages that it withdraws."""
+    unheard: tuple[str, ...] = ()
+    """Names of the study's other owners that have not answered, and may have further reports."""
 
 
 Begin = Callable[[str], Awaitable[bool]]

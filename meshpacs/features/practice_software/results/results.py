@@ -335,7 +335,9 @@ class Results(Component):
         reason = await self._filing.reason_to_wait(study, orders, is_signed_here=is_signed_here)
         if reason:
             raise ResultRefused(reason)
-        return self._results(row, study, reports, orders, accession, withdrawals=withdrawals)
+        results = self._results(row, study, reports, orders, accession, withdrawals=withdrawals)
+        unheard = await self._reports.absent_owners.ask(uid) if reports else ()
+        return [replace(result, unheard=unheard) for result in results]
 
     def _results(
         self,

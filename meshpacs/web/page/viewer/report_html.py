@@ -65,14 +65,14 @@ def for_viewer(texts: Texts, included: IncludedReports) -> Json:
     """The reports as `static/images/documents.js` shows them.
 
     The viewer itself shows PDF documents and those of other programs. They have no `html`, but
-    `warnings` if the viewer lacks a later report.
+    `warnings` if the viewer lacks a later report, or may lack one.
     """
 
     def describe(report: ReportView) -> Json:
         if not report.is_pdf and report.source is not ReportSource.OTHER:
             return {"html": report_html(texts, included, report)}
-        is_continued = report.uid in included.continued
-        return {"warnings": _warnings(texts, included, report) if is_continued else []}
+        may_lack = report.uid in included.continued or included.unheard
+        return {"warnings": _warnings(texts, included, report) if may_lack else []}
 
     return {
         "reports": [
@@ -108,7 +108,10 @@ def _warnings(texts: Texts, included: IncludedReports, report: ReportView) -> li
         names.append("without_report")
     if report.uid in included.continued:
         names.append("continued")
-    return [texts(f"reports.{name}") for name in names]
+    warnings = [texts(f"reports.{name}") for name in names]
+    if included.unheard and not report.is_program_result:
+        warnings.append(texts("reports.unheard", clinics=", ".join(included.unheard)))
+    return warnings
 
 
 def _dated(texts: Texts, at_us: Micros) -> str:

@@ -9,7 +9,7 @@ from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.structs import Frozen, field, replace
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, tag_of
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.features.reports.included import (
     IncludedReports,
     by_uid,
@@ -23,7 +23,6 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.view_json import to_json
 from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query
-from meshpacs.query.reported_images import NO_IMAGES
 from meshpacs.web.page.study_rows import clinic_names, find_owners, find_study, study_row
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -36,8 +35,6 @@ from meshpacs.web.page.view_base import (
 from meshpacs.web.page.viewer.images import awaited, check_uid
 from meshpacs.web.page.viewer.report_html import for_viewer, report_html
 from meshpacs.web.users import UserRole, signer_name
-
-MODALITIES = tag_of("ModalitiesInStudy")
 
 MAX_SERIES = 5_000
 
@@ -158,17 +155,18 @@ class ReportViews(Views):
     async def _values(self, request: Request) -> dict[str, Any]:
         node = self._node
         study = check_uid(request.path_params["study"])
-        reports = await node.reports.of_study(study)
+        reached = await node.reports.of_study(study)
+        reports = reached.reports
         found = await find_study(node, study)
         rows = [study_row(node, match, node.names()) for match in found]
-        modalities = {str(code) for match in found for code in match.record.get(MODALITIES, ())}
         known = node.reports.submissions.archived.entries
         entries = await node.context.executor.read(known, study) if reports else {}
         included = IncludedReports(
             with_lost_images=with_lost_images(reports, entries.values()),
             reports=reports,
             images=await self._key_images(study, reports),
-            has_no_images=bool(modalities) and modalities <= NO_IMAGES,
+            unheard=reached.unheard,
+            has_no_images=reached.has_no_images,
         )
         return {
             "study": study,

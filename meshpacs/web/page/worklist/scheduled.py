@@ -132,7 +132,10 @@ class ScheduledViews(Views):
         reports = await ReportStates.read(self._node, self._node.reports)
         await self._node.prefetch.catch_up()
         timelines = await timelines_of(shown, self._node)
-        states = await reports.of(match for timeline in timelines for match, _ in timeline.studies)
+        states = await reports.shown(
+            [match for timeline in timelines for match, _ in timeline.studies],
+            {node: absence for timeline in timelines for node, absence in timeline.absent.items()},
+        )
         offered = {today, day, *sorted(day for day in counts if day > today)[: DAYS_SHOWN - 1]}
         return self._writer.page(
             request,

@@ -95,7 +95,7 @@ async def report_her(world):
     obx = segment("OBX", {2: "TX", 5: (text := "From the software."), 11: "F"})
     await world.exchange(world.about_her("ORU^R01", obr, obx, f"ZDS|{study_uid(TODAY)}"))
     with on(world.founder.host):
-        reports = await world.founder.service.reports.of_study(study_uid(TODAY))
+        reports = (await world.founder.service.reports.of_study(study_uid(TODAY))).reports
     patient, is_filed = world.shown[TODAY], any(each.text == text for each in reports)
     if patient == world.record:
         world.require(Rule.NO_STAFF, is_filed, "her report is refused")

@@ -73,7 +73,7 @@ async def _check_reports(world, number, study, waiting):
     for clinic in world.running:
         with on(clinic.host):
             try:
-                reports = await clinic.service.reports.of_study(study_uid(number))
+                reports = (await clinic.service.reports.of_study(study_uid(number))).reports
             except MeshError as fault:
                 world.require(Rule.RUNS, False, f"{clinic}: {fault}")
                 return

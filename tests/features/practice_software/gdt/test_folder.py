@@ -134,6 +134,21 @@ async def test_results_answer_in_the_manner_of_the_request_and_overwrite_nothing
     assert len(await practice.write(CLEAN)) == 2, "a second examination on the same day"
 
 
+async def test_a_result_names_a_second_owner_that_does_not_answer(practice, monkeypatch):
+    async def ask(_study_uid):
+        return ("Sued",)
+
+    reports = practice.node.service.reports
+    monkeypatch.setattr(reports.absent_owners, "ask", ask)
+    (entry,) = await practice.write(CLEAN)
+    await practice.store("1.2.3", AccessionNumber=entry.accession)
+    await reports.sign("1.2.3", "Fine.", signer="Dr. A")
+    await practice.settle()
+    (file := practice.folder / "EDV1SONO.GDT").unlink()
+    await practice.settle()
+    assert gdt_fields(file.read_bytes())[6220][2].startswith("Keine Antwort von Sued.")
+
+
 async def test_counted_results_wait_while_the_folder_is_absent(practice, tmp_path):
     (entry,) = await practice.write(gdt_file(charset="utf-8"), "SONO_PRAXIS.017")
     practice.folder.rmdir()

@@ -163,7 +163,7 @@ async def test_two_unidentified_patients_with_one_temporary_id_stay_two(clinic, 
     assert second.patient_id not in node.restrictions.resolver.person(first.patient_id)
     assert node.patient_links.survivors(FORMER) == []
     await clinic.accept(result(pid=temporary, obr={18: "A2"}))
-    assert [len(await node.reports.of_study(each)) for each in ("1.1", "1.2")] == [0, 1]
+    assert [len((await node.reports.of_study(each)).reports) for each in ("1.1", "1.2")] == [0, 1]
 
 
 async def test_an_unlink_takes_back_a_merge_and_its_inverse(clinic):

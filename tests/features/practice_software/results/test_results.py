@@ -268,6 +268,22 @@ async def test_another_clinics_report_on_our_study_is_sent_and_its_own_studies_a
     assert sent(practice, "OBX", 5)[1:] == ["Second opinion."]
 
 
+@pytest.mark.expensive
+async def test_a_result_names_a_second_owner_that_does_not_answer(practice, tmp_path):
+    reports = practice.node.service.reports
+    sued = await LocalMesh(tmp_path, practice.node.nursery).member("Sued", practice.node)
+    await practice.examine(ONE)
+    await send(sued, image(ONE, 2))
+    await practice.node.fetch(ONE)
+    await reports.sign(ONE, "Benign.", signer="Dr. A")
+    await practice.settle()
+    assert sent(practice, "OBX", 5)[-1] == "Benign."
+    await sued.stop()
+    await reports.sign(ONE, "Later.", signer="Dr. A")
+    await practice.settle()
+    assert "No answer from Sued. A further report" in sent(practice, "OBX", 5)[-1]
+
+
 async def test_a_result_has_no_report_that_this_clinic_may_not_read(practice, monkeypatch):
     service = practice.node.service
     await practice.examine(ONE)

@@ -1,0 +1,148 @@
+"""Whatever shows a report says if a later one may be out of reach, and only then."""
+
+import io
+import json
+import zipfile
+
+import pytest
+
+from meshpacs.node.outgoing.metadata import MetadataFinder
+from tests.features.export.test_exports import written
+from tests.features.reports.test_report_states import image, listed
+from tests.node.replication.test_absences import stop_cleanly, three_clinics
+from tests.node.whole_nodes import local_mesh
+from tests.web.page.sample_patients import browser
+from tests.web.sharing import clinic as links
+
+pytestmark = pytest.mark.expensive
+
+LATER = "No answer from South. A later report or addendum may exist there."
+NONE = "No answer from South. A report may exist there."
+
+
+@pytest.fixture
+async def mesh(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        yield mesh
+
+
+@pytest.fixture
+async def clinics(mesh):
+    """South owns the study 1.1, of which West has a copy, and North nothing."""
+    north = await mesh.founder("North")
+    south = await mesh.member("South", north, issuer="NORD")
+    west = await mesh.member("West", north)
+    await south.take_in(mesh.folder / "in", {"1": image(1)})
+    await west.fetch("1.1")
+    return north, south, west
+
+
+async def sign(node, text, study="1.1"):
+    return await node.service.reports.sign(study, text, signer="Eva")
+
+
+async def on_page(person):
+    """The panel, the panel of a prior, and the letter."""
+    panel, prior, letter = [
+        (await person.get(f"/images/1.1/reports{path}")).body.decode()
+        for path in ("", "/prior", "/print")
+    ]
+    return json.loads(panel)["html"], json.loads(prior)["html"], letter
+
+
+async def index_of(node, medium):
+    _, packed = await written(node.service, medium)
+    return zipfile.ZipFile(io.BytesIO(packed)).read("index.html").decode()
+
+
+async def exported(node):
+    return await index_of(node, await node.service.exports.for_patient(["1.1"]))
+
+
+async def test_a_copy_of_a_silent_owners_report_says_that_later_ones_may_exist(clinics, tmp_path):
+    north, south, west = clinics
+    person = await browser(north.service, tmp_path / "web")
+    await sign(south, "Benign.")
+    await west.fetch("1.1")
+    await sign(south, "Malignant.")
+    await south.stop()
+    assert await listed(person) == await listed(person, "reported") == {"1.1": "unknown"}
+    for html in (*await on_page(person), await exported(north)):
+        assert ("Benign." in html, LATER in html, "No images" in html) == (True, True, False)
+
+
+async def test_a_study_whose_report_may_be_out_of_reach_is_not_called_unreported(clinics, tmp_path):
+    north, south, _ = clinics
+    person = await browser(north.service, tmp_path / "web")
+    await sign(south, "Malignant.")
+    await south.stop()
+    assert await listed(person, "unread") == {"1.1": "unknown"}
+    for html in (*await on_page(person), await exported(north)):
+        assert NONE in html
+        assert not any(text in html for text in ("No report yet", "without a report"))
+
+
+async def test_an_absent_clinic_that_is_no_owner_gives_no_warning(clinics, tmp_path):
+    north, south, west = clinics
+    person = await browser(north.service, tmp_path / "web")
+    await west.stop()
+    assert await listed(person) == {"1.1": "unread"}
+    assert not any("No answer" in html for html in await on_page(person))
+    await sign(south, "Benign.")
+    assert not any("No answer" in html for html in (*await on_page(person), await exported(north)))
+
+
+async def test_an_owner_that_has_stopped_with_complete_copies_gives_no_warning(mesh, tmp_path):
+    north, east, south = await three_clinics(mesh)
+    stranger = await mesh.member("West", north)
+    await south.take_in(mesh.folder / "in", {"1": image(1)})
+    signed = await sign(south, "Benign.")
+    await stop_cleanly(south, north, east)
+    await stranger.stop()
+    found = await north.service.reports.of_study("1.1")
+    assert (found.reports, found.unheard) == ([signed], ())
+    assert await listed(await browser(north.service, tmp_path / "web")) == {"1.1": "reported"}
+
+
+async def test_a_viewed_report_stays_available(clinics):
+    north, south, west = clinics
+    signed = await sign(south, "Benign.")
+    assert not (await north.service.reports.of_study("1.1")).has_no_images
+    await south.stop()
+    await west.stop()
+    found = await north.service.reports.of_study("1.1")
+    assert (found.reports, found.unheard) == ([signed], ("South",))
+
+
+async def test_a_holder_that_lists_a_report_without_sending_it_is_named(clinics, monkeypatch):
+    async def no_holdings(*_):
+        return {}
+
+    _, south, west = clinics
+    first = await sign(south, "Benign.")
+    await west.fetch("1.1")
+    await sign(south, "Malignant.")
+    monkeypatch.setattr(MetadataFinder, "_holdings", no_holdings)
+    found = await west.service.reports.of_study("1.1")
+    assert (found.reports, found.unheard) == ([first], ("South",))
+
+
+async def test_a_link_to_a_copy_gets_later_reports_or_says_that_they_may_exist(mesh, tmp_path):
+    north = await mesh.founder("North")
+    south = await mesh.member("South", north)
+    await south.take_in(tmp_path / "in", {"1": links.file_of("CT_small.dcm")})
+    await north.fetch(links.STUDY)
+    clinic = links.Clinic(north.service, tmp_path, mesh.nursery)
+    known = frozenset(north.service.share_rules.decisions(links.STUDY))
+    viewer = await clinic.opened(download=True, decisions=known)
+
+    async def shown():
+        reports = (await viewer.ask("/reports")).json["reports"]
+        with zipfile.ZipFile(io.BytesIO((await viewer.ask("/download")).body)) as files:
+            return "".join(report["html"] for report in reports), files.read("index.html").decode()
+
+    await sign(south, "Malignant.", links.STUDY)
+    for html in await shown():
+        assert ("Malignant." in html, LATER in html) == (True, False)
+    await south.stop()
+    assert all(LATER in html for html in await shown())
