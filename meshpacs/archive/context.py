@@ -12,10 +12,10 @@ from meshpacs.common.structs import Mutable, field
 
 
 class CorrectionPolicy(StrEnum):
-    """The policy for a duplicate instance with other metadata, such as a corrected name."""
+    """The policy for a duplicate instance with a corrected name, other metadata or new pixels."""
 
     NEWER = "newer"
-    """The newer metadata is used, if the same AE has sent both."""
+    """The newer version is used, if the same AE has sent both."""
     FIRST = "first"
     """The first version stays active."""
     ASK = "ask"
@@ -44,5 +44,7 @@ class Storage(Mutable):
     unreadable: UnreadableImages = field(default_factory=UnreadableImages)
     node: NodeId = NodeId(b"")
     """The node whose archive this is, once it runs."""
+    is_held: Callable[[str], bool] = lambda _study_uid: False
+    """Returns whether a study has a legal hold. It is set by the node."""
     issuer_of: Callable[[Collection[NodeId]], str] = lambda _origins: ""
     """Returns the default Issuer of Patient ID that these origins share, if any."""

@@ -9,6 +9,7 @@ A rebuilt index gets them back from here, as the files of the images do not have
 | `returned_instances` | all: who has sent an erased instance again, and whether it is kept |
 | `program_results` | all: which documents are not reports |
 | `report_needs` | all: which studies wait for no report |
+| `reopenings` | all: what has arrived since a study's report |
 
 Triggers note which rows change, and these are copied as soon as the index has them durably. A new
 image from a modality rarely changes one. A comparison after each start copies what a crash, a
@@ -28,6 +29,7 @@ from meshpacs.archive.index.database import (
     NewManifest,
     save_manifest,
 )
+from meshpacs.archive.index.reopenings import restore_reopenings
 from meshpacs.archive.index.report_needs import ReportNeed, save_need
 from meshpacs.common import disk
 from meshpacs.common.errors import MeshError
@@ -53,6 +55,9 @@ CREATE TABLE IF NOT EXISTS returned_instances (
 CREATE TABLE IF NOT EXISTS program_results (hex_root PRIMARY KEY) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS report_needs (
     study_uid PRIMARY KEY, images, imported_day, is_due, mark
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS reopenings (
+    study_uid, cause, root, PRIMARY KEY (study_uid, cause, root)
 ) WITHOUT ROWID;
 COMMIT;
 """
@@ -101,6 +106,9 @@ TABLES = {
         "study_uid", "images, imported_day, is_due, mark", "SELECT * FROM report_needs",
         "report_needs", 2_000,
     ),
+    "reopenings": _Table(
+        "study_uid", "cause, root", "SELECT * FROM reopenings", "reopenings", 2_000
+    ),
 }  # fmt: skip
 
 _IS_HERE = "{row}.study_uid IN (SELECT study_uid FROM studies)"
@@ -122,6 +130,7 @@ TRIGGERS = (
     ),
     ("INSERT ON program_results", "program_results", "1"),
     *((f"{act} ON report_needs", "report_needs", "1") for act in ("INSERT", "UPDATE", "DELETE")),
+    *((f"{act} ON reopenings", "reopenings", "1") for act in ("INSERT", "DELETE")),
 )
 """Changes of the index, the table of the record that they affect, and on which condition."""
 
@@ -187,6 +196,7 @@ class OwnerRecord:
             )
             for need in self._rows("SELECT * FROM report_needs"):
                 save_need(tx.con, ReportNeed(*need))
+            restore_reopenings(tx.con, self._rows("SELECT * FROM reopenings"))
             for study_uid, *manifest in self._rows("SELECT * FROM manifests"):
                 # With its manifest, a study that was lost would count as deleted by a user.
                 query = "SELECT 1 FROM studies WHERE study_uid = ?"

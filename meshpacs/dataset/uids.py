@@ -95,6 +95,12 @@ RLE = SYNTAX_KEYWORDS["RLELossless"]
 
 ENCAPSULATED_UNCOMPRESSED = SYNTAX_KEYWORDS["EncapsulatedUncompressedExplicitVRLittleEndian"]
 
+LOSSLESS_SYNTAXES = frozenset(
+    {*UNCOMPRESSED_SYNTAXES, ENCAPSULATED_UNCOMPRESSED}
+    | {uid for name, uid in SYNTAX_KEYWORDS.items() if "Lossless" in name and "Near" not in name}
+)
+"""The transfer syntaxes that allow no lossy compression."""
+
 VIDEOS = frozenset(
     uid for keyword, uid in SYNTAX_KEYWORDS.items() if keyword.startswith(("MPEG", "HEVC"))
 )

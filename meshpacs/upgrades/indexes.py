@@ -80,6 +80,7 @@ def _complete(tx: IndexTransaction) -> None:
     if "format" not in facts:
         _complete_oldest_tables(con, facts)
     _add_patient_alternatives(con)
+    con.execute("DROP TRIGGER IF EXISTS need_renewed")  # it has ended marks for screen captures
     con.execute(MARK_FORMAT)
 
 

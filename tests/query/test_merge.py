@@ -17,6 +17,7 @@ from meshpacs.query.query import (
     Row,
     Status,
 )
+from meshpacs.query.reported_images import Reopening
 from tests.patient_pairs import each_pair, keywords
 
 ANNA, BERT, CARL = (NodeId(letter * 32) for letter in (b"a", b"b", b"c"))
@@ -541,6 +542,25 @@ def test_a_study_is_reported_if_its_report_covers_the_images_of_all_holders(sign
     }
     (match,) = merge(Level.STUDY, rows, {(ANNA, "1"): (*IMAGES, REPORT), (BERT, "1"): other})
     assert (match.reported, match.has_late_images, match.additions) == reading
+
+
+@pytest.mark.parametrize(
+    ("cause", "other", "reading"),
+    [
+        (Reopening.IMAGE, None, (False, True)),
+        (Reopening.ORDER, None, (False, False)),
+        (Reopening.IMAGE, {"additions": 2}, (False, True)),
+        (Reopening.QUESTION, {"additions": 1}, (False, False)),
+        (Reopening.IMAGE, {"additions": 2, "owned": True}, (True, False)),
+    ],
+)
+def test_an_owners_reopening_counts_unless_a_co_owner_has_more_documents(cause, other, reading):
+    found, held = record(StudyInstanceUID="1"), (*IMAGES, REPORT)
+    rows = {ANNA: (Row(found, (state("1", *held),), additions=1, owned=True, reopened=cause),)}
+    if other:
+        rows[BERT] = (Row(found, (state("1", *held),), reported=True, **other),)
+    (match,) = merge(Level.STUDY, rows, {(ANNA, "1"): held, (BERT, "1"): held})
+    assert (match.reported, match.has_late_images) == reading
 
 
 @each_pair

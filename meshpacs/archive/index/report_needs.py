@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from meshpacs.archive.index.added_series import is_received
 from meshpacs.archive.index.instance_header import Header
-from meshpacs.archive.index.reports import COVERED, IMAGE_COUNT, IS_REPORTED
+from meshpacs.archive.index.reports import COVERED, IMAGE_COUNT, IS_CAPTURE_SERIES, IS_REPORTED, REOPENED
 from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.dataset.attributes import first_text, tag_of
@@ -26,11 +26,15 @@ FIRST_DAY = date(1981, 1, 1).toordinal()
 _ALL_IMAGES = f"(SELECT total({IMAGE_COUNT}) FROM studies t WHERE t.study_uid = n.study_uid)"  # noqa: S608
 
 NEEDS_REPORT = (
-    f"(SELECT CASE WHEN n.images < {_ALL_IMAGES} THEN 1 WHEN mark NOT NULL THEN mark"  # noqa: S608
+    f"CASE WHEN {REOPENED} THEN 1 ELSE"
+    f" (SELECT CASE WHEN n.images < {_ALL_IMAGES} THEN 1 WHEN mark NOT NULL THEN mark"  # noqa: S608
     f" WHEN is_due THEN 1 WHEN t.study_date < imported_day - {PRIOR_DAYS}"
-    f" AND {COVERED} IS NULL THEN 0 END FROM report_needs n WHERE n.study_uid = t.study_uid)"
+    f" AND {COVERED} IS NULL THEN 0 END FROM report_needs n WHERE n.study_uid = t.study_uid) END"
 )
 """SQL: `Row.needs_report` of the study `t`."""
+
+
+_END_MARK = "UPDATE report_needs SET is_due = 1, mark = NULL WHERE (NOT is_due OR mark NOT NULL)"
 
 
 def is_owned(node: NodeId, predecessors: Iterable[NodeId]) -> str:
@@ -64,8 +68,8 @@ def need_after_import(con: sqlite3.Connection, header: Header) -> ReportNeed | N
 
     None unless it is an old image, and the study has only such images.
     """
-    today = datetime.fromtimestamp(wall_us() / SECOND, UTC).astimezone().toordinal()
-    if header.modality in NOT_READ or not _is_old(header, today):
+    today = _today()
+    if header.modality in NOT_READ or not is_old_image(header):
         return None
     images, has_losses, counted, imported_day, is_due, mark = con.execute(
         f"SELECT {_ALL_IMAGES}, EXISTS (SELECT 1 FROM losses WHERE study_uid = ?1),"  # noqa: S608
@@ -82,7 +86,11 @@ def need_after_import(con: sqlite3.Connection, header: Header) -> ReportNeed | N
     return ReportNeed(header.study_uid, int(images) + 1, imported_day, bool(is_due or mark))
 
 
-def _is_old(header: Header, today: int) -> bool:
+def _today() -> int:
+    return datetime.fromtimestamp(wall_us() / SECOND, UTC).astimezone().toordinal()
+
+
+def is_old_image(header: Header) -> bool:
     """Whether an image has a plausible Study Date, and no recent date."""
 
     def day_of(keyword: str) -> int:
@@ -91,7 +99,7 @@ def _is_old(header: Header, today: int) -> bool:
 
     is_plausible = day_of("StudyDate") >= max(FIRST_DAY, day_of("PatientBirthDate"))
     latest = max(map(day_of, ("StudyDate", "SeriesDate", "ContentDate")))
-    return is_plausible and latest < today - PRIOR_DAYS
+    return is_plausible and latest < _today() - PRIOR_DAYS
 
 
 def save_need(con: sqlite3.Connection, need: ReportNeed) -> None:
@@ -103,13 +111,29 @@ def save_need(con: sqlite3.Connection, need: ReportNeed) -> None:
     )
 
 
+def end_mark(con: sqlite3.Connection, study_uid: str) -> None:
+    """Let a study wait for a report, although it was marked, or old at its import."""
+    con.execute(f"{_END_MARK} AND study_uid = ?", (study_uid,))
+
+
+def end_mark_for(con: sqlite3.Connection, header: Header) -> None:
+    """Do as `end_mark` if an instance that was just stored is an image, and no screen capture."""
+    if header.modality not in NOT_READ:
+        con.execute(
+            f"{_END_MARK} AND study_uid = ? AND NOT EXISTS (SELECT 1 FROM instances"  # noqa: S608
+            " CROSS JOIN series s USING (series) CROSS JOIN studies t USING (study)"
+            f" WHERE sop_uid = ? AND {IS_CAPTURE_SERIES})",
+            (header.study_uid, header.sop_uid),
+        )
+
+
 def set_marks(
     con: sqlite3.Connection, uids: Collection[str], owned: str, seen: int, *, mark: bool | None
 ) -> list[str]:
     """Set or remove the marks of own studies; returns those that have changed.
 
     A reported study gets no mark. One that has changed after the transaction `seen` is not marked
-    as needing no report, as the doctor has not seen its latest images.
+    as needing no report, as the doctor has not seen its latest images. That mark ends a reopening.
     """
     rows = con.execute(
         f"SELECT study_uid, {_ALL_IMAGES}, imported_day, is_due OR images < {_ALL_IMAGES}"  # noqa: S608
@@ -121,4 +145,6 @@ def set_marks(
     ).fetchall()
     for uid, images, imported_day, is_due in rows:
         save_need(con, ReportNeed(uid, int(images), imported_day, bool(is_due), mark))
+        if mark is False:
+            con.execute("DELETE FROM reopenings WHERE study_uid = ?", (uid,))
     return [uid for uid, *_ in rows]

@@ -14,6 +14,9 @@ from meshpacs.query.reported_images import (
     NO_IMAGES,
     NOT_READ,
     REPORT_MODALITIES,
+    SECONDARY_CAPTURE,
+    UNSPECIFIC,
+    Reopening,
 )
 
 CODE_VALUE = 0x0008_0100
@@ -65,8 +68,26 @@ _DOCUMENTS = (
     f" AND i.series = r.series AND {_IS_FINAL.replace('(record', '(i.record')}"
 )
 _IS_RESULT = "(SELECT hex(root) FROM contents c WHERE c.content = i.content) IN program_results"
-_REPORTS = f"{_DOCUMENTS} AND NOT {_IS_RESULT}"
-_IMAGES = f"FROM series s WHERE s.study = t.study AND NOT ({_is_series_of(NOT_READ)})"
+FINAL_REPORTS = f"{_DOCUMENTS} AND NOT {_IS_RESULT}"
+"""SQL from `FROM` on: the final reports `i` of the study `t`."""
+
+_MAY_HAVE_CAPTURES = f"instr(t.sop_classes, '{SECONDARY_CAPTURE}')"
+_IS_OTHER_CLASS = f"k.sop_class || '.' NOT GLOB '{SECONDARY_CAPTURE}.*'"
+
+IS_CAPTURE_SERIES = (
+    f"CASE WHEN {_MAY_HAVE_CAPTURES} THEN NOT EXISTS"  # noqa: S608
+    f" (SELECT 1 FROM instances k WHERE k.series = s.series AND {_IS_OTHER_CLASS})"
+    " AND EXISTS (SELECT 1 FROM series o CROSS JOIN instances k USING (series)"
+    f" WHERE o.study = s.study AND {_IS_OTHER_CLASS} AND k.modality NOT IN {(*sorted(NOT_READ),)}"
+    " AND (SELECT modality FROM instances WHERE series = s.series)"
+    f" IN (k.modality, {', '.join(map(repr, UNSPECIFIC))})) ELSE 0 END"
+)
+"""SQL: the series `s` of the study `t` has screen captures; see `without_captures`."""
+
+_IMAGES = (
+    f"FROM series s WHERE s.study = t.study AND NOT ({_is_series_of(NOT_READ)})"
+    f" AND NOT {IS_CAPTURE_SERIES}"
+)
 _COVERED = _number_after(f"'{COVERS}'")
 _KEY = f"substr(s.series_uid, -{KEY_CHARACTERS})"
 _IN_SERIES = _number_after(f"' ' || {_KEY} || '='")
@@ -76,28 +97,47 @@ _IS_WHOLE = (
     f" GROUP BY {_KEY} HAVING sum(s.instance_count) > coalesce({_IN_SERIES}, 0)))"
 )
 
+_REOPENING = (
+    "(SELECT max(cause) FROM reopenings o WHERE o.study_uid = t.study_uid AND cause"  # noqa: S608
+    f" AND (cause != {Reopening.IMAGE:d} OR EXISTS (SELECT 1 FROM contents c"
+    " CROSS JOIN instances USING (content) WHERE c.root = o.root)))"
+)
+
+_IS_COVERED = (
+    f"(SELECT coalesce(max(CASE WHEN {_COVERED} IS NOT NULL THEN {_IS_WHOLE} END), count(*) > 0)"
+    f" {FINAL_REPORTS})"
+)
+
+REOPENED = (
+    f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN CASE WHEN {_REOPENING} NOT NULL"  # noqa: S608
+    f" AND EXISTS (SELECT 1 {FINAL_REPORTS})"
+    f" THEN iif({_IS_COVERED}, {_REOPENING}, {Reopening.IMAGE:d}) END END"
+)
+"""SQL: `Row.reopened` of the study `t`; see `reopenings.py`."""
+
 IS_REPORTED = (
-    f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN (SELECT coalesce("
-    f"max(CASE WHEN {_COVERED} IS NOT NULL THEN {_IS_WHOLE} END), count(*) > 0) {_REPORTS})"
+    f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN {_REOPENING} IS NULL AND {_IS_COVERED}"
     " ELSE 0 END"
 )
 """SQL: a final report covers all images of the study `t`; see `query/reported_images.py`."""
 
-COVERED = f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN (SELECT max({_COVERED}) {_REPORTS}) END"
+COVERED = (
+    f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN (SELECT max({_COVERED}) {FINAL_REPORTS}) END"
+)
 """SQL: the number of images that a report of the study `t` covers, if one says so."""
 
 IMAGE_COUNT = (
-    f"CASE WHEN {_may_have(NOT_READ)} THEN (SELECT total(s.instance_count) {_IMAGES})"
-    " ELSE t.instance_count END"
+    f"CASE WHEN {_may_have(NOT_READ)} OR {_MAY_HAVE_CAPTURES}"
+    f" THEN (SELECT total(s.instance_count) {_IMAGES}) ELSE t.instance_count END"
 )
-"""SQL: the number of images of the study `t` that a report would cover."""
+"""SQL: the number of images of the study `t` that need a report."""
 
 READING = (
     f"{IS_REPORTED}, CASE WHEN {_may_have(NO_IMAGES)} THEN (SELECT sum(s.instance_count)"  # noqa: S608
     f" FROM series s WHERE s.study = t.study AND ({_is_series_of(NO_IMAGES)})) END,"
-    f" {COVERED}"
+    f" {COVERED}, {REOPENED}"
 )
-"""SQL: `Row.reported`, `Row.additions` and `Row.covered` of the study `t`."""
+"""SQL: `Row.reported`, `Row.additions`, `Row.covered` and `Row.reopened` of the study `t`."""
 
 WITH_COPIED_DOCUMENTS = (
     "SELECT study_uid FROM studies JOIN series USING (study) WHERE series IN"  # noqa: S608

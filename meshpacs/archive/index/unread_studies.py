@@ -9,10 +9,12 @@ import sqlite3
 from collections.abc import Collection, Iterable
 from threading import Lock
 
+from meshpacs.archive.index import reopenings
 from meshpacs.archive.index.database import IndexDatabase
 from meshpacs.archive.index.report_needs import NEEDS_REPORT, is_owned, set_marks
 from meshpacs.archive.index.reports import COVERED, IMAGE_COUNT, IS_REPORTED
 from meshpacs.common.ids import NodeId
+from meshpacs.query.reported_images import Reopening
 
 WAITS = f"coalesce({NEEDS_REPORT}, {IMAGE_COUNT} > 0)"
 """SQL: the study `t` waits for a report unless it has one."""
@@ -55,6 +57,17 @@ class UnreadStudies:
         changed = self._index.write(lambda tx: set_marks(tx.con, uids, owned, seen, mark=mark))
         self._test_again(changed)
         return changed
+
+    def reopen(self, request: tuple[str, str, str], owned: str, cause: Reopening) -> None:
+        """See `reopenings.note_request`."""
+        self._test_again(
+            self._index.write(lambda tx: reopenings.note_request(tx.con, request, owned, cause=cause))
+        )
+
+    def end_questions(self, uids: Collection[str]) -> None:
+        """See `reopenings.end_questions`."""
+        self._index.write(lambda tx: reopenings.end_questions(tx.con, uids))
+        self._test_again(uids)
 
     def has_imported(self) -> bool:
         """Whether any study may wait for no report because it was old at its import."""

@@ -24,13 +24,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
-from meshpacs.archive.index import study_values
+from meshpacs.archive.index import reopenings, study_values
 from meshpacs.archive.index.added_series import is_added
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
 from meshpacs.archive.index.instance_patients import patients_in_row
 from meshpacs.archive.index.program_results import mark_received
-from meshpacs.archive.index.report_needs import need_after_import, save_need
+from meshpacs.archive.index.report_needs import end_mark_for, need_after_import, save_need
 from meshpacs.archive.index.returned_instances import HAS_RETURNED, note_returned
 from meshpacs.archive.index.sort_keys import write_sort_keys
 from meshpacs.archive.index.stored_corrections import corrected_header
@@ -50,6 +50,7 @@ from meshpacs.query.mixed_studies import (
     other_descriptions,
     patient_of,
 )
+from meshpacs.query.reported_images import REPORT_MODALITIES
 from meshpacs.query.same_person import Ids, compare_records
 from meshpacs.query.study_attributes import study_attributes
 
@@ -122,11 +123,15 @@ def add_instance(
     tx: IndexTransaction, blobs: BlobStore, written: WrittenInstance, *, is_rebuild: bool = False
 ) -> StoreResult:
     """Move an instance's file to its place and add the instance to the index."""
-    if written.own and not is_rebuild:
+    is_received = written.own and not is_rebuild
+    if is_received:
         mark_received(tx.con, written.header, written.content.root)
     need = need_after_import(tx.con, written.header) if written.is_import else None
     content = add_content(tx, blobs, written)
-    outcome = add_row(tx, written.header, content, own=written.own, came_from=written.came_from)
+    outcome = add_row(
+        tx, written.header, content, own=written.own, came_from=written.came_from,
+        received=written if is_received else None,
+    )  # fmt: skip
     if need is not None and outcome is StoreOutcome.STORED:
         save_need(tx.con, need)
     return StoreResult(outcome, written.entry, written.header.study_uid)
@@ -197,19 +202,32 @@ def has_size(path: Path, size: int) -> bool:
 _KNOWN = (
     f"SELECT content, EXISTS (SELECT 1 FROM losses WHERE sop_uid = :sop_uid), {HAS_RETURNED},"  # noqa: S608
     " EXISTS (SELECT 1 FROM corrections WHERE study_uid = :study_uid)"
-    " OR EXISTS (SELECT 1 FROM own_patients WHERE study_uid = :study_uid)"
+    " OR EXISTS (SELECT 1 FROM own_patients WHERE study_uid = :study_uid),"
+    " EXISTS (SELECT 1 FROM report_needs WHERE study_uid = :study_uid"
+    "  AND (NOT is_due OR mark NOT NULL)),"
+    " EXISTS (SELECT 1 FROM studies WHERE study_uid = :study_uid"
+    "  AND (instr(modalities, 'SR') OR instr(modalities, 'DOC')))"
     " FROM (SELECT 1) LEFT JOIN instances ON sop_uid = :sop_uid"
 )
 
 
 def add_row(
-    tx: IndexTransaction, header: Header, content: int, *, own: bool, came_from: str
+    tx: IndexTransaction,
+    header: Header,
+    content: int,
+    *,
+    own: bool,
+    came_from: str,
+    received: WrittenInstance | None = None,
 ) -> StoreOutcome:
-    """Make an instance visible if its SOP Instance UID is free, else add a conflict."""
+    """Make an instance visible if its SOP Instance UID is free, else add a conflict.
+
+    It is given as `received` if it has just been sent or imported, and not fetched or restored.
+    """
     if own and header.sop_class == KEY_OBJECT_SELECTION:
         row = header.sop_uid, header.study_uid, came_from
         tx.con.execute("INSERT OR IGNORE INTO key_objects VALUES (?, ?, ?)", row)
-    held, lost, has_returned, has_correction = tx.con.execute(
+    held, lost, has_returned, has_correction, has_need, has_documents = tx.con.execute(
         _KNOWN, {"sop_uid": header.sop_uid, "study_uid": header.study_uid, "content": content}
     ).fetchone()
     if own and has_returned and held in (None, content):
@@ -222,6 +240,14 @@ def add_row(
             is_repair = tx.con.execute(query, (header.sop_uid, content)).fetchone() is not None
         shown = corrected_header(tx.con, header) if has_correction else header
         _insert(tx, shown, content, own=own or is_repair)
+        if not lost:
+            if has_need:
+                end_mark_for(tx.con, header)
+            if has_documents and header.modality in REPORT_MODALITIES:
+                reopenings.note_document(tx.con, header)
+            elif has_documents and received:
+                root = received.content.root
+                reopenings.note_image(tx.con, header, root, is_import=received.is_import)
         if is_repair:
             tx.con.execute(
                 "UPDATE instances SET arrived_us = lost.arrived_us FROM lost_arrivals AS lost"
@@ -249,14 +275,28 @@ def add_row(
             " AND root = (SELECT root FROM contents WHERE content = ?)",
             (header.sop_uid, content),
         )
-    tx.con.execute(
-        "INSERT INTO conflicts (sop_uid, content, own, came_from, arrived_us, record)"
-        " VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE"
-        " SET own = 1, came_from = excluded.came_from, arrived_us = excluded.arrived_us"
-        " WHERE excluded.own",
+    is_new = received is not None and not (lost or has_returned)
+    _add_conflict(tx.con, header, content, own=own, came_from=came_from, is_new=is_new)
+    return StoreOutcome.CONFLICT
+
+
+def _add_conflict(
+    con: sqlite3.Connection, header: Header, content: int, *, own: bool, came_from: str, is_new: bool
+) -> None:
+    """Keep an inactive version. One that `is_new`, and was not here, waits for `new_pixels.py`."""
+    added = con.execute(
+        "INSERT OR IGNORE INTO conflicts (sop_uid, content, own, came_from, arrived_us, record)"
+        " VALUES (?, ?, ?, ?, ?, ?)",
         (header.sop_uid, content, own, came_from, wall_us(), pack(header.record)),
     )
-    return StoreOutcome.CONFLICT
+    if added.rowcount and is_new:
+        con.execute("INSERT INTO new_versions VALUES (?, 0, ?)", (added.lastrowid, came_from))
+    elif own and not added.rowcount:
+        con.execute(
+            "UPDATE conflicts SET own = 1, came_from = ?, arrived_us = ?"
+            " WHERE sop_uid = ? AND content = ?",
+            (came_from, wall_us(), header.sop_uid, content),
+        )
 
 
 def note_received(tx: IndexTransaction, sop_uid: str, at_us: Micros) -> None:

@@ -25,6 +25,7 @@ from meshpacs.archive.versions.comparison import (
 )
 from meshpacs.archive.versions.conflicts import correct_study, mark_all_settled, settle
 from meshpacs.archive.versions.exchange import exchange
+from meshpacs.archive.versions.new_pixels import replace_pixels
 from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
@@ -32,6 +33,7 @@ from meshpacs.common.ids import Micros
 from meshpacs.common.instances import Content
 from meshpacs.common.structs import Frozen, Mutable
 from meshpacs.dataset.attributes import Value
+from meshpacs.dataset.header_scanner import PIXELS
 from meshpacs.transcoding.corrections import is_same_image
 
 COMPARE_S = 5.0
@@ -54,6 +56,8 @@ class StudyVersions(Mutable):
     """Images that wait for a decision."""
     kept: int = 0
     """Other versions that are kept after a decision."""
+    replaced: int = 0
+    """Those of the kept versions that new pixels have replaced, unless a user has chosen since."""
     corrected: bool = False
     """Whether the study is shown with other metadata than its files have."""
     came_from: str = ""
@@ -80,6 +84,7 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
     """The studies with several versions, and for each one undecided conflict."""
     settled = set(con.execute("SELECT sop_uid, root FROM settled"))
     found: dict[str, StudyVersions] = {}
+    senders = dict(con.execute("SELECT conflict, came_from FROM new_versions WHERE is_activated"))
     first: dict[str, Conflict] = {}
     for conflict in read_conflicts(con, f"{REAL} ORDER BY conflict"):
         study_uid = conflict.study_uid
@@ -89,6 +94,10 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
             study.arrived_us = conflict.arrived_us
         if (conflict.sop_uid, conflict.aside.content.root) in settled:
             study.kept += 1
+            if conflict.number in senders:
+                study.replaced += 1
+                study.came_from = senders[conflict.number]
+                study.arrived_us = conflict.arrived_us
         else:
             study.undecided += 1
             first.setdefault(study_uid, conflict)
@@ -100,7 +109,7 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
     for study_uid, packed, came_from, at_us in rows:
         study = found.setdefault(study_uid, StudyVersions(study_uid))
         study.corrected = True
-        if not study.undecided:
+        if not (study.undecided or study.replaced):
             study.came_from = came_from
             study.arrived_us = at_us
             study.same_image = True
@@ -145,6 +154,7 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
             "SELECT 1 FROM corrections WHERE study_uid = ?", (study_uid,)
         ).fetchone()
         settled = set(con.execute("SELECT sop_uid, root FROM settled"))
+        unasked = {number for (number,) in con.execute("SELECT conflict FROM new_versions")}
     if not conflicts and corrected is None:
         raise LocalFault(
             "There is only one version of the study {uid}.",
@@ -159,10 +169,16 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
     replaced: Collection[Conflict] = chosen.values()
     if newer and _is_whole(storage, study_uid, chosen) and correct_study(storage, replaced):
         older = [conflict for conflict in conflicts if conflict != chosen.get(conflict.sop_uid)]
-        storage.index.write(partial(mark_all_settled, older))
+        storage.index.write(partial(_note_chosen, older))
         return len(chosen)
 
-    is_undecided = any((each.sop_uid, each.aside.content.root) not in settled for each in conflicts)
+    is_undecided = any(
+        conflict.number in unasked or (conflict.sop_uid, conflict.aside.content.root) not in settled
+        for conflict in conflicts
+    )
+    with_other_pixels = {
+        conflict for conflict in replaced if _may_differ_in_pixels(storage, conflict)
+    }
     keeps_correction = is_undecided or (bool(replaced) and not newer)
 
     def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> None:
@@ -171,12 +187,24 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
                 "UPDATE corrections SET applies = ?, at_us = ?, published = 0 WHERE study_uid = ?",
                 (newer, wall_us(), study_uid),
             )
-        mark_all_settled(conflicts, tx)
+        _note_chosen(conflicts, tx)
         for conflict in replaced:
-            exchange(storage, tx, conflict, headers)
+            activate = replace_pixels if conflict in with_other_pixels else exchange
+            activate(storage, tx, conflict, headers)
 
     reindex_study(storage, study_uid, change)
     return len({conflict.sop_uid for conflict in conflicts})
+
+
+def _note_chosen(conflicts: Collection[Conflict], tx: IndexTransaction) -> None:
+    mark_all_settled(conflicts, tx)
+    numbers = [(conflict.number,) for conflict in conflicts]
+    tx.con.executemany("DELETE FROM new_versions WHERE conflict = ?", numbers)
+
+
+def _may_differ_in_pixels(storage: Storage, conflict: Conflict) -> bool:
+    differing = differing_elements(storage, conflict)
+    return differing is None or not differing.isdisjoint(PIXELS)
 
 
 def _is_whole(storage: Storage, study_uid: str, sop_uids: Collection[str]) -> bool:

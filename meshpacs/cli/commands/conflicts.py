@@ -32,7 +32,8 @@ COMMANDS = {
 def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Home) -> Output:
     """List duplicate instances whose contents differ, and choose the active version.
 
-    The first version is active until you decide; the others are kept as inactive versions.
+    The first version is active until you decide, unless its modality has sent new pixels. The
+    others are kept as inactive versions.
 
         meshpacs conflicts 1.2.826.0.1.17 --use newer
 

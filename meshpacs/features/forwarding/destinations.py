@@ -59,6 +59,8 @@ class Round(Component):
     rule: Rule
     study: Study
     entries: tuple[InstanceEntry, ...]
+    versions: Mapping[str, bytes]
+    """The `Progress.versions` that the entries get."""
     accession: str
     has_news: Callable[[], bool]
     """Whether anything was decided that `is_outdated` has not examined. For any thread."""
@@ -100,6 +102,7 @@ class Round(Component):
                     progress.rounds += 1
                 progress.rest_of_round = {entry.sop_uid for entry in self.entries}
             progress.sent.update(sent)
+            progress.versions.update((uid, self.versions[uid]) for uid in sent)
             progress.refused.update(refused)
             progress.rest_of_round -= progress.sent
             progress.call = set()
@@ -335,7 +338,8 @@ async def _call_webhook(round_: Round, page: str) -> None:
     if not entries:
         entries = list(round_.entries)
         # Not random: a backup from before the first attempt must give the same id.
-        call = rule.id, study.uid, study.received_us, sorted(entry.sop_uid for entry in entries)
+        versions = sorted((entry.sop_uid, round_.versions[entry.sop_uid]) for entry in entries)
+        call = rule.id, study.uid, study.received_us, study.progress.call_id, versions
         digest = hmac.digest(rule.secret.encode(), msgspec.json.encode(call), "sha256")
         call_id = f"msg_{digest[:16].hex()}"
 

@@ -1,6 +1,7 @@
 """`RuleSender`: works out what is due under one rule, and sends it, one study at a time."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from hashlib import sha256
 from math import inf
 from operator import contains
 
@@ -8,6 +9,8 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.index.search import START, Position
+from meshpacs.archive.index.stored_corrections import SCOPES, Correction
+from meshpacs.archive.versions.corrected_version import PATIENT_TAGS
 from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
@@ -95,12 +98,26 @@ def _failed_last(
     )
 
 
+def _versions(entries: Iterable[InstanceEntry], correction: Correction) -> dict[str, bytes]:
+    """For each instance, a digest that changes with its content and the study's patient."""
+    changes = {
+        ascii((tag, old, new, *map(rule.old_values.get, SCOPES[-1])))
+        for rule in correction
+        for tag, old, new in rule.changes
+        if tag in PATIENT_TAGS and old != new
+    }
+    patient = "".join(sorted(changes)).encode()
+    return {entry.sop_uid: sha256(entry.root + patient).digest()[:8] for entry in entries}
+
+
 class _Due(Frozen):
     """The instances of a study that a rule has yet to send, including refused ones."""
 
     sop_uids: set[str]
     record: Record
     """The study's patient and accession number."""
+    outdated: set[str]
+    """Those of the instances that were sent in another version, or with another patient."""
 
 
 class RuleSender(Component):
@@ -184,8 +201,16 @@ class RuleSender(Component):
         series = self.matching_series(study.uid)
         matching = (receipt for receipt in study.receipts if receipt.source.series_uid in series)
         received = set[str]().union(*(receipt.sop_uids for receipt in matching))
-        due = received - study.progress.sent - study.progress.dismissed
-        return _Due(due, next(iter(series.values()), {}))
+        outdated = self._outdated(study)
+        due = received - (study.progress.sent - outdated) - study.progress.dismissed
+        return _Due(due, next(iter(series.values()), {}), outdated & due)
+
+    def _outdated(self, study: Study) -> set[str]:
+        if not (sent := study.progress.versions):
+            return set()
+        archive = self._context.archive
+        now = _versions(archive.study_entries(study.uid), archive.correction(study.uid))
+        return {uid for uid in sent.keys() & now.keys() if sent[uid] != now[uid]}
 
     def _visible(self, study: Study, due: _Due) -> list[InstanceEntry]:
         """The entries of the due instances, in the order of their arrival. For worker threads."""
@@ -352,6 +377,9 @@ class RuleSender(Component):
         if not entries:
             await store.set_states(rule, [(uid, study.changes, verdict)], context.clock.wall())
             return
+        if due.outdated:  # not before now: a correction that is undone in time sends nothing
+            await store.change(rule, [uid], lambda progress: progress.forget_sent(due.outdated))
+            return
         if self._echoes.is_loop(study):
             await store.change(rule, [uid], _hold_as_loop)
             return
@@ -378,8 +406,9 @@ class RuleSender(Component):
             context.archive.patients_of_instances, [entry.sop_uid for entry in entries]
         )
         accession = stripped_text(own[0][0], ACCESSION) if own else ""  # never another owner's
+        versions = _versions(entries, correction)
         round_ = destinations.Round(
-            self._node, store, rule, study, entries, accession, has_news, is_outdated
+            self._node, store, rule, study, entries, versions, accession, has_news, is_outdated
         )
         began_us = context.clock.wall()
         await destinations.send(round_, page)

@@ -83,6 +83,8 @@ class Progress(Mutable):
     """What one rule has done with the instances of one study."""
 
     sent: set[str] = field(default_factory=set)
+    versions: dict[str, bytes] = field(default_factory=dict)
+    """For each sent instance, a digest of its content and corrected patient at that time."""
     dismissed: set[str] = field(default_factory=set)
     refused: dict[str, str] = field(default_factory=dict)
     """The reason for each instance."""
@@ -99,6 +101,11 @@ class Progress(Mutable):
     retried_us: Micros = 0
     released_us: Micros = 0
     """When staff have last asked for this very study to be sent."""
+
+    def forget_sent(self, sop_uids: Collection[str]) -> None:
+        """Make these instances due again."""
+        self.sent.difference_update(sop_uids)
+        self.versions = {uid: self.versions[uid] for uid in self.versions.keys() & self.sent}
 
 
 class Study(Frozen, kw_only=True):
@@ -198,7 +205,7 @@ class ForwardingStore(SqliteStore):
                     )
                     if uid in erased:
                         progress = _progress(con, rule, uid)
-                        progress.sent -= receipt.sop_uids
+                        progress.forget_sent(receipt.sop_uids)
                         _save_progress(con, rule, uid, progress)
 
         await self.do(work)

@@ -15,6 +15,7 @@ from meshpacs.features.practice_software.model import examinations
 from meshpacs.features.practice_software.model.examinations import Intent
 from meshpacs.features.practice_software.patient_changes import changed_since
 from meshpacs.features.practice_software.studies import studies_with
+from meshpacs.node.core.study_events import StudyRequest
 from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
@@ -144,6 +145,10 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
         name, mention.source, numbers, entry.patient, entry.accession, study_uid, entry.date,
         entry.description, details, mention.received_s or store.now_s(), sent_s=mention.sent_s,
     )  # fmt: skip
+    # Told first, so that a message which is repeated after a crash is still new.
+    if not known and mention.intent is Intent.NEW and mention.received_s is None:
+        request = StudyRequest(study_uid, entry.accession, entry.patient.number)
+        await node.context.events.ordered.tell(request)
     await store.save_order(placed)
     return placed
 

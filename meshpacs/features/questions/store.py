@@ -18,6 +18,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.sqlite_store import SqliteStore
+from meshpacs.node.core.study_events import StudyRequest
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.grants import Grant, Grants, QuestionGrant, Reason
 
@@ -137,6 +138,8 @@ class QuestionStore(Component):
         async with self._changing:
             if new.id not in self.by_id:
                 await self._write(new)
+                for uid in new.study_uids if new.is_open else ():
+                    await self._context.events.asked_about.tell(StudyRequest(uid))
             return self.by_id[new.id]
 
     async def change(

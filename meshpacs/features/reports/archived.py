@@ -11,7 +11,7 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.features.attachments.attachments import Attachments
 from meshpacs.features.reports.documents import read_reports, report_file
 from meshpacs.features.reports.versions import Lineage, Placement, place
-from meshpacs.features.reports.views import ReportStatus, ReportView
+from meshpacs.features.reports.views import KeyVersion, ReportStatus, ReportView
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, LocalUser, OpenStudy
 from meshpacs.node.ownership.ownership import Ownership
@@ -81,7 +81,12 @@ class ArchivedReports(Component):
             ):
                 raise LocalFault("The study has {n} reports.").format(n=len(earlier))
             number = max([len(earlier), *(other.number for other in earlier)]) + 1
-            report = replace(placed.report, number=number)
+            versions = tuple(
+                KeyVersion(uid, self._context.node, entries[uid].root)
+                for uid, _ in placed.report.key_images
+                if uid in entries
+            )
+            report = replace(placed.report, number=number, key_versions=versions)
             study = await self._attachments.check(study_uid)
             pieces = report_file(report, pdf, study, entries, placed.replaces)
             await self._attachments.store(pieces, f"report of {report.clinic}")

@@ -13,7 +13,7 @@ import msgspec
 from meshpacs.archive.index.program_results import EDITOR_MODEL, INTERFACE_MODEL, is_flagged
 from meshpacs.archive.index.reports import REPORT_TITLES
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MAX_KEY_IMAGES, MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import replace
@@ -22,7 +22,7 @@ from meshpacs.dataset.person_names import person_name
 from meshpacs.dataset.uids import ENCAPSULATED_PDF, uid_from
 from meshpacs.features.attachments import instances
 from meshpacs.features.reports.marks import KeyView, KeyViews
-from meshpacs.features.reports.views import KeyImages, ReportSource, ReportStatus, ReportView
+from meshpacs.features.reports.views import KeyImages, KeyVersion, ReportSource, ReportStatus, ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, items_in, text_in
 from meshpacs.query.reported_images import is_coverage
@@ -54,6 +54,11 @@ CREATOR_TAG = "00290010"
 CREATOR = "meshpacs"
 VIEW_TAG = "00291001"
 """The private attribute in a key image's content item that has its `KeyView` as JSON."""
+
+VERSION_TAG = "00291002"
+"""The private attribute in that item with the origin and root of its `KeyVersion`."""
+
+_VERSION = re.compile(r"((?:[0-9a-f]{2})+) ((?:[0-9a-f]{2})+)")
 
 MAX_VIEW_BYTES = 256 * 1024
 """The size of all views of a report's key images."""
@@ -144,7 +149,9 @@ def report_file(
     key_images = zip_longest(report.key_images, report.key_views)
     images = [(entries[uid], frame, view) for (uid, frame), view in key_images if uid in entries]
     if images:
-        content.append(_section(KEY_IMAGES, [_key_image(*image) for image in images]))
+        versions = {version.sop_uid: version for version in report.key_versions}
+        items = [_key_image(*image, versions.get(image[0].sop_uid)) for image in images]
+        content.append(_section(KEY_IMAGES, items))
         evidence = _references(report.study_uid, {entry for entry, *_ in images}, {})
         own |= attributes(CurrentRequestedProcedureEvidenceSequence=evidence)
     if content:
@@ -201,13 +208,16 @@ def _section(name: tuple[str, str, str], items: list[Json]) -> Json:
     return _item("CONTAINER", name, ContinuityOfContent="SEPARATE", ContentSequence=items)
 
 
-def _key_image(entry: InstanceEntry, frame: int, view: KeyView | None) -> Json:
+def _key_image(
+    entry: InstanceEntry, frame: int, view: KeyView | None, version: KeyVersion | None
+) -> Json:
     item = _item("IMAGE", ILLUSTRATION, ReferencedSOPSequence=_sop(entry, frame))
-    if view is None:
-        return item
-    creator = {"vr": "LO", "Value": [CREATOR]}
-    text = msgspec.json.encode(view).decode()
-    return {CREATOR_TAG: creator, VIEW_TAG: {"vr": "UT", "Value": [text]}, **item}
+    texts = {
+        VIEW_TAG: view and msgspec.json.encode(view).decode(),
+        VERSION_TAG: version and f"{version.origin.hex()} {version.root.hex()}",
+    }
+    private = {tag: {"vr": "UT", "Value": [text]} for tag, text in texts.items() if text}
+    return {CREATOR_TAG: {"vr": "LO", "Value": [CREATOR]}, **private, **item} if private else item
 
 
 def _sop(entry: InstanceEntry, frame: int = 0) -> Json:
@@ -352,6 +362,7 @@ def _read(document: Json, unmarked: Container[str]) -> ReportView:
             for _, sop in images
         ),
         key_views=views if any(views) else (),
+        key_versions=tuple(filter(None, (_version_in(*image) for image in images))),
         coverage=comments if is_coverage(comments) else "",
         predecessor=text_in(before[-1], "ReferencedSOPInstanceUID") if before else "",
         status=status,
@@ -371,6 +382,16 @@ def _view_in(item: Json) -> KeyView | None:
     with suppress(LookupError, TypeError, msgspec.DecodeError):
         if item[CREATOR_TAG]["Value"] == [CREATOR]:
             return msgspec.json.decode(item[VIEW_TAG]["Value"][0], type=KeyView)
+    return None
+
+
+def _version_in(item: Json, sop: Json) -> KeyVersion | None:
+    with suppress(LookupError, TypeError):
+        found = _VERSION.fullmatch(item[VERSION_TAG]["Value"][0])
+        if found and item[CREATOR_TAG]["Value"] == [CREATOR]:
+            origin, root = map(bytes.fromhex, found.groups())
+            uid = text_in(sop, "ReferencedSOPInstanceUID")
+            return KeyVersion(uid, NodeId(origin), Digest(root))
     return None
 
 

@@ -1,6 +1,6 @@
 """The reports that a link or an export includes, which may have only some series of a study."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -11,7 +11,7 @@ from meshpacs.features.reports.views import ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.outgoing.gate import OpenStudy
-from meshpacs.query.reported_images import NO_IMAGES, has_lost_images, late_images
+from meshpacs.query.reported_images import NO_IMAGES, has_lost_images, late_images, without_captures
 
 
 class IncludedReports(Frozen, kw_only=True):
@@ -26,6 +26,8 @@ class IncludedReports(Frozen, kw_only=True):
     """The UIDs of the reports that cover images which the study no longer has."""
     unheard: tuple[str, ...] = ()
     """Names of the clinics that have not answered, and may have later reports."""
+    with_replaced_images: frozenset[str] = frozenset()
+    """The UIDs of the reports with a key image of which another version has become active."""
     has_no_images: bool = False
     has_late_images: bool = False
 
@@ -46,14 +48,18 @@ def included_reports(study: OpenStudy, entries: Sequence[InstanceEntry]) -> Incl
     ]
     wanted = key_image_uids(reports)
     metadata = study.instance_metadata([entry for entry in entries if entry.sop_uid in wanted])
-    instances = [(entry.series_uid, entry.modality) for entry in study.entries()]
+    instances = without_captures(
+        (entry.series_uid, entry.modality, entry.sop_class) for entry in study.entries()
+    )
+    late = late_images(instances, (report.coverage for report in reports))
     return IncludedReports(
         reports=reports,
         images=by_uid(document for _, document in metadata.instances()),
         continued=frozenset(report.uid for report in every[: max(left_out, default=0)]),
         with_lost_images=with_lost_images(reports, study.entries()),
         has_no_images=all(modality in NO_IMAGES for _, modality in instances),
-        has_late_images=bool(late_images(instances, (report.coverage for report in reports))),
+        has_late_images=bool(late) or study.has_reopening_images(),
+        with_replaced_images=with_replaced_images(reports, study.is_replaced),
     )
 
 
@@ -66,6 +72,21 @@ def with_lost_images(
         report.uid
         for report in reports
         if instances and has_lost_images(instances, report.coverage)
+    )
+
+
+def with_replaced_images(
+    reports: Iterable[ReportView], is_replaced: Callable[..., bool]
+) -> frozenset[str]:
+    """The UIDs of the reports with replaced key images. For worker threads.
+
+    `is_replaced` is `Archive.is_replaced` for their study.
+    """
+    return frozenset(
+        report.uid
+        for report in reports
+        for version in report.key_versions
+        if is_replaced((version.sop_uid, version.root), origin=version.origin, since=report.uid)
     )
 
 

@@ -8,11 +8,13 @@ from functools import partial
 import trio
 
 from meshpacs.common.structs import Component
-from meshpacs.common.workers import Bug, Worker
+from meshpacs.common.workers import Bug, Worker, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.study_events import StudyRequest
 from meshpacs.node.worklist.ordered_studies import OrderedStudies
+from meshpacs.query.reported_images import Reopening
 
 FOLLOW_S = 30
 """Seconds between two looks at the orders and questions."""
@@ -48,6 +50,15 @@ class ReportNeeds(Component):
         self.worker = Worker("report_needs", self._follow_requests, FOLLOW_S, delay_s=FOLLOW_S)
         self._is_quick = True
         """Whether the last look has ended well, and had few requests to read."""
+        events = self._context.events
+        events.ordered.add(partial(self._reopen, Reopening.ORDER))
+        events.asked_about.add(partial(self._reopen, Reopening.QUESTION))
+
+    async def _reopen(self, cause: Reopening, request: StudyRequest) -> None:
+        """Put the studies of a request back on the reading list. A fault must not refuse it."""
+        numbers = request.study_uid, request.accession, request.patient_id
+        with logged("study_not_reopened"):
+            await self._context.executor.write(self._context.archive.reopen, numbers, cause)
 
     async def mark(self, uids: Collection[str], mark: NeedMark, seen: int) -> int:
         """Mark a page of studies as `set_marks` does; returns how many have changed."""
@@ -67,9 +78,19 @@ class ReportNeeds(Component):
                 await self.worker.catch_up()
 
     async def _follow_requests(self) -> None:
-        """Let imported studies with an order or a question wait, even after that has expired."""
+        """Let imported studies with an order or a question wait, even after that has expired.
+
+        A reported study waits only while its question is open, as the answer is no report.
+        """
         archive = self._context.archive
-        if archive.is_missing or not await self._context.executor.read(archive.unread.has_imported):
+        if archive.is_missing:
+            return
+        reopened, has_imported = await self._context.executor.read(
+            lambda: (archive.reopened_by_questions(), archive.unread.has_imported())
+        )
+        if ended := reopened and reopened.difference(self.asked_about()):
+            await self._context.executor.write(archive.unread.end_questions, ended)
+        if not has_imported:
             return
         self._is_quick = False
         asked = [(uid, "", "") for uid in self.asked_about()]

@@ -326,7 +326,8 @@ class Reports(Component):
             instances = await all_matches(pages.next)
         here = await self._finder.list_here(study_uid, STUDY_TAGS)
         correction = await self._context.executor.read(self._context.archive.correction, study_uid)
-        check_unchanged(digest, instances, here.matches, is_corrected=bool(correction))
+        newer = await self._context.executor.read(self._context.archive.newer_versions, study_uid)
+        check_unchanged(digest, instances, here.matches, is_corrected=bool(correction), newer=newer)
         return instances.matches
 
     async def _submitted(self, report: ReportView) -> ReportView:

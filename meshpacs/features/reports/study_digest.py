@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable, Sequence
 from hashlib import sha256
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     SERIES_INSTANCE_UID,
@@ -33,14 +34,17 @@ def _patients(matches: Iterable[Match], tags: Sequence[int] = PATIENT_TAGS) -> s
     return {tuple(stripped_text(record, tag) for tag in tags) for record in records.values()}
 
 
-def study_digest(instances: Collection[Match]) -> str:
-    """The digest of a study's patients and images. Reports and measurements do not count."""
+def study_digest(instances: Collection[Match], newer: Iterable[Digest] = ()) -> str:
+    """The digest of a study's patients and images. Reports and measurements do not count.
+
+    `newer` are the roots of the versions that have replaced others in this archive.
+    """
     images = {
         stripped_text(instance.record, SOP_INSTANCE_UID)
         for instance in instances
         if stripped_text(instance.record, MODALITY) not in NO_IMAGES
     }
-    return f"{patient_digest(instances)}-{len(images)}-{_digest([' '.join(sorted(images))])}"
+    return f"{patient_digest(instances)}-{len(images)}-{_digest([' '.join(sorted(images)), *newer])}"
 
 
 def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
@@ -53,7 +57,7 @@ def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
 
 
 def check_unchanged(
-    seen: str, instances: QueryResult, here: Iterable[Match], *, is_corrected: bool = True
+    seen: str, instances: QueryResult, here: Iterable[Match], *, is_corrected: bool = True, newer: Iterable[Digest] = ()
 ) -> None:
     """Raise `LocalFault` unless a study's instances still have the `study_digest` that was seen.
 
@@ -62,7 +66,7 @@ def check_unchanged(
     Without one only their Patient ID counts: a holder has the spelling of the image that it got
     first.
     """
-    patient, count, _ = (now := study_digest(instances.matches)).split("-")
+    patient, count, _ = (now := study_digest(instances.matches, newer)).split("-")
     seen_patient, seen_count, *_ = (*seen.split("-"), "")
     tags = PATIENT_TAGS if is_corrected else (PATIENT_ID,)
     if patient != seen_patient or not _patients(here, tags) <= _patients(instances.matches, tags):

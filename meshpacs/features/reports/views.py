@@ -2,12 +2,20 @@
 
 from enum import StrEnum
 
-from meshpacs.common.ids import Micros
+from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.structs import Frozen, field
 from meshpacs.features.reports.marks import KeyViews
 
 KeyImages = tuple[tuple[str, int], ...]
 """SOP Instance UIDs, each with a frame number; 0 stands for the whole instance."""
+
+
+class KeyVersion(Frozen):
+    """The version of a key image that the study's owner used when it stored the report."""
+
+    sop_uid: str
+    origin: NodeId
+    root: Digest
 
 
 class ReportState(StrEnum):
@@ -85,6 +93,7 @@ class ReportView(Frozen, kw_only=True):
     """Another program has made the document, and it is not final. So it is not the report."""
     program: str = ""
     """The manufacturer and model of the other program that has made the document."""
+    key_versions: tuple[KeyVersion, ...] = ()
 
 
 class StudyReports(Frozen, kw_only=True):

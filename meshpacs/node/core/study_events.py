@@ -37,6 +37,14 @@ class MovedInstances(Frozen, kw_only=True):
     """Their SOP Instance UIDs in the target, by those in the source."""
 
 
+class StudyRequest(Frozen):
+    """An order or question, which names a study by its UID, or by the other two values."""
+
+    study_uid: str
+    accession: str = ""
+    patient_id: str = ""
+
+
 class Listeners(Generic[T]):
     """The listeners to one event. They are called in the order in which they were added."""
 
@@ -73,6 +81,10 @@ class StudyEvents(Frozen):
     """The study is visible again, because its erasure was stopped."""
     restricted: Listeners[list[str]] = field(default_factory=Listeners)
     """No other clinic may have these studies any more."""
+    ordered: Listeners[StudyRequest] = field(default_factory=Listeners)
+    """Practice software has placed a new order. Changes and repetitions are not told."""
+    asked_about: Listeners[StudyRequest] = field(default_factory=Listeners)
+    """A new question about the study was sent or received."""
     being_read: Counter[str] = field(default_factory=Counter)
     """The studies of running retrievals and exports."""
     being_prefetched: set[str] = field(default_factory=set)

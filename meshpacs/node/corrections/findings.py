@@ -148,8 +148,11 @@ def version_findings(view: VersionsView) -> Iterator[str]:
     if view.undecided:
         some = counted(view.undecided, "image", "images")
         yield phrase("{some} received again with different content. Which is right?", some=some)
-    elif view.corrected:
+    elif view.corrected and not view.replaced:
         yield phrase("The metadata was corrected.")
+    if view.replaced:
+        some = counted(view.replaced, "image", "images")
+        yield phrase("{some} received again with new pixels. The newer version is active.", some=some)
     if view.same_image:
         yield phrase("The pixel data is the same. Only the metadata differs.")
     elif view.same_image is False:

@@ -28,6 +28,8 @@ def correcting_choices(
         differs = any(tag_of(row.keyword) in PATIENT_TAGS for row in view.differences)
         is_other_image = view.same_image is False and not differs
         return {"newer"} if is_corrected and not is_other_image else set()
+    if view is not None and view.replaced:
+        return set()
     if is_corrected:
         return {"newer", "first"}
     return {"newer"} if was_corrected(context, corrections, study_uid) else set()

@@ -51,6 +51,13 @@ class VersionsView(Frozen):
     differences: tuple[DifferenceView, ...]
     arrived_us: Micros
     origin: str
+    replaced: int = 0
+    """Those of the kept versions that new pixels have replaced, unless a user has chosen since."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether staff have yet to choose a version."""
+        return bool(self.undecided or self.replaced)
 
 
 class CorrectedStudyView(Frozen):

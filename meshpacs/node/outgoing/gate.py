@@ -320,6 +320,15 @@ class OpenStudy:
         """Those of the instances that are a program's results, and not reports."""
         return self._executor.archive.program_results(entries)
 
+    def has_reopening_images(self) -> bool:
+        """Whether this archive has recorded that some of `entries` came after the report."""
+        series = self._executor.archive.reopening_images(self.uid)
+        return bool(series) and any(entry.series_uid in series for entry in self.entries())
+
+    def is_replaced(self, image: tuple[str, Digest], *, origin: NodeId, since: str) -> bool:
+        """See `Archive.is_replaced`."""
+        return self._executor.archive.is_replaced(self.uid, image, origin=origin, since=since)
+
     # ------------------------------------------------------------ corrected
 
     async def correction(self) -> Correction:

@@ -337,12 +337,12 @@ def test_a_version_that_was_kept_inactive_replaces_a_lost_one_when_it_comes_agai
 ) -> None:
     send(archive, "1.1", "A")
     entry = archive.study_entries(STUDY)[0]
-    send(archive, "1.1", "A", pixels=b"\0\0")
+    send(archive, "1.1", "A", InstanceNumber="2")
     stored_file(archive, entry.root)[0].unlink()
     with pytest.raises(Damaged):
         Contents(archive).read_leaf(entry.root, 0)
     assert archive.counts().conflicts == 1
-    assert send(archive, "1.1", "A", pixels=b"\0\0") is StoreOutcome.STORED
+    assert send(archive, "1.1", "A", InstanceNumber="2") is StoreOutcome.STORED
     assert (archive.counts().conflicts, archive.losses()) == (0, ())
 
 

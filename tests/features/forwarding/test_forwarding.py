@@ -5,6 +5,7 @@ import threading
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from io import BytesIO
 from time import strftime
 from types import SimpleNamespace
 
@@ -31,6 +32,8 @@ from meshpacs.web.users import UserRole
 from testbed.nodes import free_ports
 from tests.dicom.scp.test_mpps import begun, ended, modality
 from tests.features.forwarding.receivers import storage_scp, webhook
+from tests.features.practice_software.hl7.conftest import Clinic as Hl7Clinic
+from tests.features.practice_software.hl7.messages import message
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.stored_files import changed, store
 from tests.node.test_additions import LETTER, capture, erase
@@ -472,6 +475,72 @@ async def test_a_study_that_matches_after_a_correction_goes_corrected(started, s
         assert (await north.rest(), scp.got[0].PatientSex) == ({"sent": 1}, "F")
         view = await correct(STUDY, "", {PATIENT_NAME: "Muster^Anne"}, confirmed=True)
         assert "forwarded to WARD." in " ".join(correction_findings(view))
+
+
+async def test_a_study_goes_again_with_its_corrected_patient(started, scp):
+    async with started() as north:
+        await north.add()
+        await north.store(instance(1), instance(2))
+        await north.rest()
+        correct = north.service.patient_corrections.correct
+        await correct(STUDY, "", {PATIENT_NAME: "Muster^Anne"}, confirmed=True)
+        assert await north.rest() == await north.rest() == {"sent": 1}
+        assert [data.PatientName for data in scp.got] == ["Muster^Anna"] * 2 + ["Muster^Anne"] * 2
+
+
+async def test_an_image_goes_again_whenever_its_active_version_changes(started, scp):
+    async with started() as north:
+        await north.add()
+        for files in (instance(1), instance(2)), (instance(1, variant=1),):
+            await north.store(*files)
+            await north.service.corrections.publish()
+            await north.rest()
+        await north.service.corrections.use(STUDY, newer=False)
+        assert (await north.rest(), offered(scp)) == ({"sent": 1}, ["1.1", "1.2", "1.1", "1.1"])
+        assert scp.got[0].PixelData == scp.got[3].PixelData != scp.got[2].PixelData
+
+
+async def test_nothing_goes_twice_unless_its_pixels_or_patient_change(started, scp):
+    files = instance(1), instance(2)
+    described = [changed(file, StudyDescription="Knee") for file in files]
+    async with started() as north:
+        await north.add()
+        for title, sent in (("CT1", files), ("CT1", files), ("CT1", described), ("WS", [capture()])):
+            await north.store(*sent, title=title)
+            await north.service.corrections.publish()
+            await north.rest()
+        update = message("ADT^A08", "PID|||7||Muster^Anna")
+        await Hl7Clinic(north.mesh, north.node).accept(update)
+        await north.service.corrections.publish()
+        assert (await north.rest(), offered(scp)) == ({"sent": 1}, ["1.1", "1.2", "9.1"])
+
+
+@pytest.mark.parametrize("title", ["WARD", "ROUTER", "CT1"])
+async def test_a_destination_that_returns_each_study_causes_no_loop(started, scp, title):
+    async with started() as north:
+
+        async def send_and_return():
+            for _ in range(2):
+                await north.service.corrections.publish()
+                known = len(scp.got)
+                await north.rest()
+                await north.store(*map(file_of, scp.got[known:]), title=title)
+
+        await north.add()
+        await north.store(instance(1))
+        await send_and_return()
+        correct = north.service.patient_corrections.correct
+        await correct(STUDY, "", {PATIENT_NAME: "Muster^Anne"}, confirmed=True)
+        await send_and_return()
+        await north.store(instance(1, variant=1))
+        await send_and_return()
+        assert (await north.rest(), len(scp.got)) == ({"sent": 1}, 3)
+
+
+def file_of(data):
+    data.ensure_file_meta()
+    data.save_as(out := BytesIO(), enforce_file_format=True, implicit_vr=False, little_endian=True)
+    return out.getvalue()
 
 
 async def test_a_series_that_is_moved_while_it_waits_goes_with_its_new_study(started, scp):

@@ -43,8 +43,8 @@ class ConflictViews(Views):
             "conflicts.html",
             status=200,
             **await conflict_details(self._node, request, studies),
-            waiting=[study for study in studies if study.undecided],
-            decided=[study for study in studies if not study.undecided],
+            waiting=[study for study in studies if study.is_waiting],
+            decided=[study for study in studies if not study.is_waiting],
         )
 
     @post("/conflicts", UserRole.STAFF)

@@ -1,5 +1,6 @@
 """The quick look: shows the images of a study in the browser, also beside those of priors."""
 
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -21,7 +22,6 @@ from meshpacs.features.reports.documents import ADDENDUM, DESCRIPTIONS, WITHDRAW
 from meshpacs.features.reports.study_digest import (
     PATIENT_TAGS,
     patient_digest,
-    series_and_modalities,
     study_digest,
 )
 from meshpacs.features.research.datasets.studies import CollectionStudies
@@ -34,7 +34,7 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.order import moment_of
 from meshpacs.query.query import Query
-from meshpacs.query.reported_images import REPORT_MODALITIES, late_images
+from meshpacs.query.reported_images import REPORT_MODALITIES, late_images, without_captures
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.mesh.copies_drawing import draw_holders
 from meshpacs.web.page.study_rows import (
@@ -199,6 +199,10 @@ class Images(Views):
             early = await self._early.take(study)
             result = early or await self._node.retrievals.list_instances(study, RETURNED)
             owners = await self._node.study_states.known_owners(study)
+            archive = self._node.context.archive
+            newer, reopening = await self._node.context.executor.read(
+                lambda: (archive.newer_versions(study), archive.reopening_images(study))
+            )
 
             async def send_annotations(*, here: bool = False) -> None:
                 marks = await self.annotations(texts, study, result, here=here)
@@ -207,9 +211,9 @@ class Images(Views):
 
             async def send_contents() -> None:
                 nonlocal sent
-                if result.matches and (found := self.describe(texts, result)) != sent:
+                if result.matches and (found := self.describe(texts, result, reopening)) != sent:
                     await self._begin_viewing(study, found)
-                    digest = study_digest(result.matches)
+                    digest = study_digest(result.matches, newer)
                     await send(
                         {"event": "contents", **found, "digest": digest, **self._owned_by(owners)}
                     )
@@ -290,8 +294,11 @@ class Images(Views):
 
     # ------------------------------------------------------------ what is shown
 
-    def describe(self, texts: Texts, result: QueryResult) -> Json:
-        """All series, and the patients that they show: normally one."""
+    def describe(self, texts: Texts, result: QueryResult, reopening: Counter[str] | None = None) -> Json:
+        """All series, and the patients that they show: normally one.
+
+        `reopening` counts the late images of each series that this archive has recorded.
+        """
         names = self._node.names()
         people: list[Json] = []
 
@@ -313,7 +320,12 @@ class Images(Views):
             for entry in stack.entries
             if text(entry.record, "Modality") in REPORT_MODALITIES
         ]
-        late = late_images(series_and_modalities(shown), comments) if comments else {}
+        kinds = (
+            (text(m.record, "SeriesInstanceUID"), text(m.record, "Modality"), text(m.record, "SOPClassUID"))
+            for m in shown
+        )
+        late = late_images(without_captures(kinds), comments) if comments else Counter[str]()
+        late |= reopening or Counter()
         for stack in stacks:
             matches = [by_uid[entry.uid] for entry in stack.entries]
             keys = [(match.origin, *map(match.record.get, OF_PATIENT)) for match in matches]

@@ -103,6 +103,8 @@ def _warnings(texts: Texts, included: IncludedReports, report: ReportView) -> li
         names.append("is_withdrawn" if report.is_withdrawn else "replaced")
     if report.uid in included.with_lost_images and not included.has_no_images:
         names.append("lost_images")
+    if report.uid in included.with_replaced_images:
+        names.append("replaced_images")
     uids = {other.uid for other in included.reports}
     if report.is_addendum and report.predecessor and report.predecessor not in uids:
         names.append("without_report")

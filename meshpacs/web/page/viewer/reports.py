@@ -15,6 +15,7 @@ from meshpacs.features.reports.included import (
     by_uid,
     key_image_uids,
     with_lost_images,
+    with_replaced_images,
 )
 from meshpacs.features.reports.marks import KeyViews, Token, Uid
 from meshpacs.features.reports.views import DraftView, KeyImages, ReportView
@@ -165,6 +166,7 @@ class ReportViews(Views):
             with_lost_images=with_lost_images(reports, entries.values()),
             reports=reports,
             images=await self._key_images(study, reports),
+            with_replaced_images=await self._with_replaced_images(study, reports),
             unheard=reached.unheard,
             has_no_images=reached.has_no_images,
         )
@@ -175,6 +177,13 @@ class ReportViews(Views):
             "included": included,
             "report_html": partial(report_html, texts_of(request), included),
         }
+
+    async def _with_replaced_images(self, study: str, reports: list[ReportView]) -> frozenset[str]:
+        if not key_image_uids(reports):
+            return frozenset()
+        context = self._node.context
+        is_replaced = partial(context.archive.is_replaced, study)
+        return await context.executor.read(with_replaced_images, reports, is_replaced)
 
     async def _key_images(self, study: str, reports: list[ReportView]) -> dict[str, Json]:
         """The metadata of the available key images, by UID."""
