@@ -1,6 +1,12 @@
 """A report covers the images that its signer had, series by series."""
 
-from meshpacs.query.reported_images import coverage_of, has_lost_images, is_coverage, late_images, without_captures
+from meshpacs.query.reported_images import (
+    coverage_of,
+    has_lost_images,
+    is_coverage,
+    late_images,
+    without_captures,
+)
 
 HAD = [("1.1", "CT"), ("1.1", "CT"), ("1.2", "CT"), ("1.3", "SR"), ("1.4", "XC")]
 
@@ -33,7 +39,12 @@ def test_other_images_do_not_make_up_for_lost_ones():
 
 def test_a_screen_capture_is_no_image_beside_others_unless_it_is_of_another_device():
     ct, capture = "1.2.840.10008.5.1.4.1.1.2", "1.2.840.10008.5.1.4.1.1.7"
-    images = [("1", "CT", ct), ("1", "CT", capture), ("2", "ES", capture), ("3", "US", f"{capture}7")]
+    images = [
+        ("1", "CT", ct),
+        ("1", "CT", capture),
+        ("2", "ES", capture),
+        ("3", "US", f"{capture}7"),
+    ]
     captures = [("4", "OT", capture), ("5", "CT", f"{capture}.4")]
     assert without_captures(images + captures) == [image[:2] for image in images]
     assert len(without_captures([*captures, ("6", "SR", "1.2.3")])) == 3

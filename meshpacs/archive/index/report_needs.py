@@ -13,7 +13,13 @@ from typing import NamedTuple
 
 from meshpacs.archive.index.added_series import is_received
 from meshpacs.archive.index.instance_header import Header
-from meshpacs.archive.index.reports import COVERED, IMAGE_COUNT, IS_CAPTURE_SERIES, IS_REPORTED, REOPENED
+from meshpacs.archive.index.reports import (
+    COVERED,
+    IMAGE_COUNT,
+    IS_CAPTURE_SERIES,
+    IS_REPORTED,
+    REOPENED,
+)
 from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.dataset.attributes import first_text, tag_of
@@ -26,8 +32,8 @@ FIRST_DAY = date(1981, 1, 1).toordinal()
 _ALL_IMAGES = f"(SELECT total({IMAGE_COUNT}) FROM studies t WHERE t.study_uid = n.study_uid)"  # noqa: S608
 
 NEEDS_REPORT = (
-    f"CASE WHEN {REOPENED} THEN 1 ELSE"
-    f" (SELECT CASE WHEN n.images < {_ALL_IMAGES} THEN 1 WHEN mark NOT NULL THEN mark"  # noqa: S608
+    f"CASE WHEN {REOPENED} THEN 1 ELSE"  # noqa: S608
+    f" (SELECT CASE WHEN n.images < {_ALL_IMAGES} THEN 1 WHEN mark NOT NULL THEN mark"
     f" WHEN is_due THEN 1 WHEN t.study_date < imported_day - {PRIOR_DAYS}"
     f" AND {COVERED} IS NULL THEN 0 END FROM report_needs n WHERE n.study_uid = t.study_uid) END"
 )

@@ -119,8 +119,8 @@ def studies_in_conflict(con: sqlite3.Connection) -> list[str]:
     """The UIDs of the studies with duplicate instances of which nobody has chosen a version."""
     rows = con.execute(
         "SELECT DISTINCT study_uid FROM (SELECT sop_uid FROM real_conflicts UNION"
-        "  SELECT sop_uid FROM new_versions CROSS JOIN conflicts USING (conflict) WHERE is_activated)"
-        " CROSS JOIN instances USING (sop_uid)"
+        "  SELECT sop_uid FROM new_versions CROSS JOIN conflicts USING (conflict)"
+        "  WHERE is_activated) CROSS JOIN instances USING (sop_uid)"
         " CROSS JOIN series USING (series) CROSS JOIN studies USING (study)"
     )
     return [uid for (uid,) in rows]

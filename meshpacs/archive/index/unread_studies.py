@@ -61,7 +61,9 @@ class UnreadStudies:
     def reopen(self, request: tuple[str, str, str], owned: str, cause: Reopening) -> None:
         """See `reopenings.note_request`."""
         self._test_again(
-            self._index.write(lambda tx: reopenings.note_request(tx.con, request, owned, cause=cause))
+            self._index.write(
+                lambda tx: reopenings.note_request(tx.con, request, owned, cause=cause)
+            )
         )
 
     def end_questions(self, uids: Collection[str]) -> None:

@@ -281,7 +281,13 @@ def add_row(
 
 
 def _add_conflict(
-    con: sqlite3.Connection, header: Header, content: int, *, own: bool, came_from: str, is_new: bool
+    con: sqlite3.Connection,
+    header: Header,
+    content: int,
+    *,
+    own: bool,
+    came_from: str,
+    is_new: bool,
 ) -> None:
     """Keep an inactive version. One that `is_new`, and was not here, waits for `new_pixels.py`."""
     added = con.execute(

@@ -22,7 +22,13 @@ from meshpacs.dataset.person_names import person_name
 from meshpacs.dataset.uids import ENCAPSULATED_PDF, uid_from
 from meshpacs.features.attachments import instances
 from meshpacs.features.reports.marks import KeyView, KeyViews
-from meshpacs.features.reports.views import KeyImages, KeyVersion, ReportSource, ReportStatus, ReportView
+from meshpacs.features.reports.views import (
+    KeyImages,
+    KeyVersion,
+    ReportSource,
+    ReportStatus,
+    ReportView,
+)
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import attributes, items_in, text_in
 from meshpacs.query.reported_images import is_coverage

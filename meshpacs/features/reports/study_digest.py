@@ -44,7 +44,9 @@ def study_digest(instances: Collection[Match], newer: Iterable[Digest] = ()) -> 
         for instance in instances
         if stripped_text(instance.record, MODALITY) not in NO_IMAGES
     }
-    return f"{patient_digest(instances)}-{len(images)}-{_digest([' '.join(sorted(images)), *newer])}"
+    return (
+        f"{patient_digest(instances)}-{len(images)}-{_digest([' '.join(sorted(images)), *newer])}"
+    )
 
 
 def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
@@ -57,7 +59,12 @@ def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
 
 
 def check_unchanged(
-    seen: str, instances: QueryResult, here: Iterable[Match], *, is_corrected: bool = True, newer: Iterable[Digest] = ()
+    seen: str,
+    instances: QueryResult,
+    here: Iterable[Match],
+    *,
+    is_corrected: bool = True,
+    newer: Iterable[Digest] = (),
 ) -> None:
     """Raise `LocalFault` unless a study's instances still have the `study_digest` that was seen.
 

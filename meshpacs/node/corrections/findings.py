@@ -152,7 +152,9 @@ def version_findings(view: VersionsView) -> Iterator[str]:
         yield phrase("The metadata was corrected.")
     if view.replaced:
         some = counted(view.replaced, "image", "images")
-        yield phrase("{some} received again with new pixels. The newer version is active.", some=some)
+        yield phrase(
+            "{some} received again with new pixels. The newer version is active.", some=some
+        )
     if view.same_image:
         yield phrase("The pixel data is the same. Only the metadata differs.")
     elif view.same_image is False:

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from pydicom.uid import ExplicitVRLittleEndian
 from standardwebhooks import Webhook
 from structlog.testing import capture_logs
 
@@ -505,7 +506,12 @@ async def test_nothing_goes_twice_unless_its_pixels_or_patient_change(started, s
     described = [changed(file, StudyDescription="Knee") for file in files]
     async with started() as north:
         await north.add()
-        for title, sent in (("CT1", files), ("CT1", files), ("CT1", described), ("WS", [capture()])):
+        for title, sent in (
+            ("CT1", files),
+            ("CT1", files),
+            ("CT1", described),
+            ("WS", [capture()]),
+        ):
             await north.store(*sent, title=title)
             await north.service.corrections.publish()
             await north.rest()
@@ -539,7 +545,8 @@ async def test_a_destination_that_returns_each_study_causes_no_loop(started, scp
 
 def file_of(data):
     data.ensure_file_meta()
-    data.save_as(out := BytesIO(), enforce_file_format=True, implicit_vr=False, little_endian=True)
+    data.file_meta.TransferSyntaxUID = ExplicitVRLittleEndian
+    data.save_as(out := BytesIO(), enforce_file_format=True)
     return out.getvalue()
 
 

@@ -1,6 +1,8 @@
 """What arrives after a report puts its study back on the reading list, and nothing else does."""
 
 import json
+from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 
@@ -11,7 +13,7 @@ from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.outgoing.gate import LocalUser
-from tests.dataset.small_files import instance
+from tests.dataset.small_files import CT, instance
 from tests.dicom.scp.dates import today
 from tests.features.practice_software.hl7.conftest import Clinic
 from tests.features.practice_software.hl7.messages import message, order
@@ -40,6 +42,10 @@ def foreign_report(**values):
     return changed(file, ConceptNameCodeSequence=code("11528-7", "Report"))
 
 
+def as_capture(file):
+    return file.replace(CT.encode(), CAPTURE.encode())
+
+
 def made(day, time):
     return {"ContentDate": day, "ContentTime": time}
 
@@ -55,7 +61,7 @@ async def nord(tmp_path):
 
 async def state(node, uid="1.1"):
     """A study's state, on which the whole list and *Unread* agree."""
-    person = await browser(node.service, node.home.folder.with_suffix(".web"))
+    person = await browser(node.service, Path(mkdtemp(dir=node.home.folder.parent)))
     found = (await listed(person)).get(uid)
     assert (uid in await listed(person, "unread")) == (found in ("unread", "incomplete"))
     return found
@@ -94,7 +100,7 @@ async def test_only_an_image_made_after_another_programs_report_reopens_the_stud
 async def test_new_pixels_reopen_the_study_until_staff_go_back_to_the_reported_ones(nord, tmp_path):
     sued = await nord.hl7.mesh.member("Sued", nord)
     report = await sign(nord, key_images=(("1.1.1.1", 0),))
-    staff, other = [await browser(e.service, tmp_path / e.name / "web") for e in (nord, sued)]
+    staff, other = [await browser(e.service, tmp_path / f"web of {e.name}") for e in (nord, sued)]
 
     async def warns():
         await sued.fetch("1.1")
@@ -133,7 +139,7 @@ async def test_captures_and_repetitions_reopen_nothing(nord, closed):
     placed = order(pid=PID, obr={18: "A1"})
     await nord.hl7.accept(placed)
     await (sign(nord) if closed else mark(nord, NeedMark.NOT_NEEDED, "1.1"))
-    captures = image(5, SOPClassUID=CAPTURE, Modality="OT"), image(6, SOPClassUID=CAPTURE)
+    captures = as_capture(image(5, Modality="OT")), as_capture(image(6))
     await store(nord, "WS", *captures, image(7, Modality="PR"))
     await store(nord, "CT1", image(), image(1, 2))
     await nord.hl7.accept(message("ADT^A08", PID), placed, order("XO", pid=PID, obr={18: "A1"}))
@@ -145,7 +151,7 @@ async def test_an_old_cd_stays_off_the_list_with_its_report_or_a_capture(nord, t
     values = {"study": "1.2", "StudyDate": "20200101"}
     await imported(nord, tmp_path / "a", foreign_report(**values, **made("20200101", "1200")))
     await imported(nord, tmp_path / "b", image(**values, **made("20200102", "1200")), old("1.3"))
-    await store(nord, "WS", old("1.3", 2, SOPClassUID=CAPTURE))
+    await store(nord, "WS", as_capture(old("1.3", 2)))
     assert (await state(nord, "1.2"), await state(nord, "1.3")) == ("reported", None)
 
 

@@ -294,7 +294,9 @@ class Images(Views):
 
     # ------------------------------------------------------------ what is shown
 
-    def describe(self, texts: Texts, result: QueryResult, reopening: Counter[str] | None = None) -> Json:
+    def describe(
+        self, texts: Texts, result: QueryResult, reopening: Counter[str] | None = None
+    ) -> Json:
         """All series, and the patients that they show: normally one.
 
         `reopening` counts the late images of each series that this archive has recorded.
@@ -321,8 +323,9 @@ class Images(Views):
             if text(entry.record, "Modality") in REPORT_MODALITIES
         ]
         kinds = (
-            (text(m.record, "SeriesInstanceUID"), text(m.record, "Modality"), text(m.record, "SOPClassUID"))
-            for m in shown
+            (stack.uid, text(entry.record, "Modality"), text(entry.record, "SOPClassUID"))
+            for stack in stacks
+            for entry in stack.entries
         )
         late = late_images(without_captures(kinds), comments) if comments else Counter[str]()
         late |= reopening or Counter()
