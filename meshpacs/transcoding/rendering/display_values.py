@@ -1,5 +1,6 @@
 """Turns a frame into the picture that viewers show, with 8 bits a sample (PS3.3 C.7.6.3)."""
 
+import math
 from collections.abc import Iterator
 from typing import Any
 
@@ -23,6 +24,9 @@ PALETTE = 0x00281101
 PALETTE_DATA = (0x00281201, 0x00281202, 0x00281203)
 
 OVERLAY_GROUPS = range(0x6000, 0x6020, 2)
+
+PIXELS_PER_LINE = 1024
+"""An outline is one pixel wide for so many of its image, to stay visible when that is reduced."""
 
 PLAIN_SYNTAXES = frozenset({EXPLICIT_LITTLE, RLE})
 """Transfer syntaxes that keep all allocated bits in their places."""
@@ -132,15 +136,26 @@ def _eight_bits(samples: NDArray[Any], bits: int) -> Pixels:
 def _overlays(image: Dataset, number: int, frame: NDArray[Any]) -> Iterator[NDArray[np.bool_]]:
     """The overlays of a frame, each in the size of the frame (PS3.3 C.9.2).
 
-    Regions of interest are left out: they would hide the area that they mark.
+    A region of interest is reduced to its outline, because it would hide the area that it marks.
     """
     for group in {tag >> 16 for tag in image.keys()}.intersection(OVERLAY_GROUPS):  # noqa: SIM118
-        if (group, 0x0040) in image and image[group, 0x0040].value == "R":
-            continue
         if (group, 0x3000) in image:
-            yield _packed_overlay(image, group, number)
+            overlay = _packed_overlay(image, group, number)
         elif (position := _overlay_number(image, group, 0x0102)) and frame.ndim == 2:
-            yield (frame >> position & 1).astype(np.bool_)
+            overlay = (frame >> position & 1).astype(np.bool_)
+        else:
+            continue
+        is_region = (group, 0x0040) in image and image[group, 0x0040].value == "R"
+        yield _outline(overlay) if is_region else overlay
+
+
+def _outline(region: NDArray[np.bool_]) -> NDArray[np.bool_]:
+    """The pixels of a region that are at its border, as in the viewer's `drawOverlay`."""
+    line = math.ceil(max(region.shape) / PIXELS_PER_LINE)
+    padded = np.pad(region, line)
+    above, below = padded[: -2 * line, line:-line], padded[2 * line :, line:-line]
+    left, right = padded[line:-line, : -2 * line], padded[line:-line, 2 * line :]
+    return region & ~(above & below & left & right)
 
 
 def _overlay_number(image: Dataset, group: int, element: int, default: int = 0) -> int:

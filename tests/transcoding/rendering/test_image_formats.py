@@ -282,6 +282,29 @@ def test_bits_around_the_value_are_ignored() -> None:
     assert shown(high) == [[255, 17]]
 
 
+@pytest.mark.parametrize(("columns", "line"), [(8, 1), (1032, 2)])
+def test_a_region_of_interest_is_drawn_as_its_outline(columns: int, line: int) -> None:
+    import numpy as np
+    import pydicom
+
+    data = plain([[0] * columns] * 8, WindowCenter=128, WindowWidth=256)
+    found = pydicom.filereader.read_dataset(io.BytesIO(data), False, True)
+    for element, vr, value in (
+        (0x10, "US", 6),
+        (0x11, "US", 8),
+        (0x50, "SS", [2, 1]),
+        (0x3000, "OW", b"\x7e" * 6),
+    ):
+        found.add_new((0x6000, element), vr, value)
+    expected = np.zeros((8, columns), int)
+    expected[1:7, 1:7] = 255
+    found.add_new((0x6000, 0x40), "CS", "G")
+    assert shown(unparsed(found)) == expected.tolist()
+    found.add_new((0x6000, 0x40), "CS", "R")
+    expected[1 + line : 7 - line, 1 + line : 7 - line] = 0
+    assert shown(unparsed(found)) == expected.tolist()
+
+
 def test_an_overlay_in_the_bits_above_the_value_is_white() -> None:
     import pydicom
 
@@ -296,18 +319,6 @@ def test_an_overlay_in_the_bits_above_the_value_is_white() -> None:
         found.add_new((0x6000, element), vr, value)
     assert shown(unparsed(found)) == [[255, 128], [0, 255]]
     assert shown(unparsed(found), overlays=False) == [[0, 128], [0, 255]]
-
-
-def test_a_region_of_interest_is_not_drawn_over_the_image() -> None:
-    import pydicom
-
-    found = pydicom.filereader.read_dataset(io.BytesIO(plain([[0, 5], [0, 10]])), False, True)
-    elements = ((0x10, "US", 1), (0x11, "US", 2), (0x50, "SS", [2, 1]), (0x3000, "OW", b"\3\0"))
-    for element, vr, value in elements:
-        found.add_new((0x6000, element), vr, value)
-    for kind, greys in (("G", [[0, 128], [255, 255]]), ("R", [[0, 128], [0, 255]])):
-        found.add_new((0x6000, 0x40), "CS", kind)
-        assert shown(unparsed(found)) == greys
 
 
 def test_a_palette_with_8_bits_has_colours_for_values_of_16() -> None:

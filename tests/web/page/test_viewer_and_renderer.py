@@ -56,7 +56,7 @@ def with_overlay(kind):
         (0x11, "US", 4),
         (0x40, "CS", kind),
         (0x50, "SS", [2, 3]),
-        (0x3000, "OW", b"\x9f\xf9"),
+        (0x3000, "OW", b"\xff\xf7"),
     ):
         data.add_new((0x6000, element), vr, value)
     return data

@@ -353,10 +353,9 @@ function expandSegments(data, bits) {
 
 /**
  * The overlays of a frame, such as side markers (PS3.3 C.9.2): {rows, columns, top, left, firstBit,
- * tag}. `tag` is that of their data.
+ * isRegion, tag}. `tag` is that of their data.
  *
- * An overlay that is not drawn is null: a region of interest, which would hide the area that it marks,
- * and one in the unused bits of the pixels (retired).
+ * An overlay in the unused bits of the pixels (retired) is not drawn, and is null.
  */
 export function overlays(document, frame) {
   const found = [];
@@ -370,8 +369,8 @@ export function overlays(document, frame) {
     if (!rows || !columns || !(hasData || isInPixels) || index < 0 || index >= frames) continue;
     const [top = 1, left = 1] = numbers(document, tag("0050"));
     const place = { top: top - 1, left: left - 1, firstBit: index * rows * columns };
-    const isDrawn = hasData && text(document, tag("0040")) !== "R";
-    found.push(isDrawn ? { rows, columns, ...place, tag: tag("3000") } : null);
+    const isRegion = text(document, tag("0040")) === "R";
+    found.push(hasData ? { rows, columns, ...place, isRegion, tag: tag("3000") } : null);
   }
   return found;
 }

@@ -94,15 +94,28 @@ export function draw({ pixels, samples }, look, rgba) {
   }
 }
 
-/** Draw an overlay in white. `bytes` has a bit for each pixel, `width` is that of the image. */
-export function drawOverlay({ rows, columns, top, left, firstBit }, bytes, rgba, width) {
+/** An outline is one pixel wide for so many of its image, to stay visible when that is reduced. */
+const PIXELS_PER_LINE = 1024;
+
+/**
+ * Draw an overlay in white. `bytes` has a bit for each pixel, `width` is that of the image.
+ * A region of interest gets only its outline, because it would hide the area that it marks.
+ */
+export function drawOverlay({ rows, columns, top, left, firstBit, isRegion }, bytes, rgba, width) {
   const target = new Uint32Array(rgba.buffer, rgba.byteOffset, rgba.length / 4);
   const height = target.length / width;
-  for (let i = 0; i < rows * columns; i++) {
-    const bit = firstBit + i;
-    if (!((bytes[bit >> 3] >> (bit & 7)) & 1)) continue;
-    const [x, y] = [left + (i % columns), top + Math.floor(i / columns)];
-    if (x >= 0 && x < width && y >= 0 && y < height) target[y * width + x] = 0xffffffff;
+  const [firstX, endX] = [Math.max(0, left), Math.min(width, left + columns)];
+  const [firstY, endY] = [Math.max(0, top), Math.min(height, top + rows)];
+  const has = (x, y) => {
+    const bit = firstBit + (y - top) * columns + x - left;
+    return x >= firstX && x < endX && y >= firstY && y < endY && (bytes[bit >> 3] >> (bit & 7)) & 1;
+  };
+  const line = Math.ceil(Math.max(width, height) / PIXELS_PER_LINE);
+  const isInner = (x, y) => has(x - line, y) && has(x + line, y) && has(x, y - line) && has(x, y + line);
+  for (let y = firstY; y < endY; y++) {
+    for (let x = firstX; x < endX; x++) {
+      if (has(x, y) && !(isRegion && isInner(x, y))) target[y * width + x] = 0xffffffff;
+    }
   }
 }
 
