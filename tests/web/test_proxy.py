@@ -72,7 +72,8 @@ async def test_the_full_viewer_loads_its_files_from_below_the_path(tmp_path):
     person, viewer = Browser(FakeNodeService(), tmp_path), ViewerFiles(tmp_path / "viewer")
     person.app = web_app(FakeNodeService(), person.callers, "https://pacs/a", full_viewer=viewer)
     await person.sign_in()
-    assert (await person.get("/viewer")).body.startswith(b'<script src="/a/app.js"></script>')
+    index = (await person.get("/viewer/viewer")).body
+    assert index.startswith(b'<script src="/a/app.js"></script>')
     assert (await person.get("/app.js")).body == b'__webpack_require__.p = "/a/";'
 
 

@@ -28,7 +28,7 @@ async def test_a_person_who_is_signed_in_sees_the_viewer_at_all_its_addresses(tm
     person = browser(tmp_path)
     assert (await person.get("/viewer")).headers["location"] == "/sign-in?next=/viewer"
     await person.sign_in()
-    for path in ("/viewer", "/viewer/viewer?StudyInstanceUIDs=1.2"):
+    for path in ("/viewer/local", "/viewer/viewer?StudyInstanceUIDs=1.2"):
         reply = await person.get(path)
         assert reply.body.startswith(INDEX)
         assert b'/session.js" data-user="eva"' in reply.body
@@ -39,6 +39,14 @@ async def test_a_person_who_is_signed_in_sees_the_viewer_at_all_its_addresses(tm
     assert "unsafe-eval'" not in (await person.get("/password")).headers[
         "content-security-policy"
     ].replace("wasm-unsafe-eval", "")
+
+
+async def test_its_own_study_list_is_off_and_leads_to_ours(tmp_path):
+    person = browser(tmp_path)
+    await person.sign_in()
+    for path in ("/viewer", "/viewer/"):
+        assert (await person.get(path)).headers["location"] == "/studies"
+    assert b"showStudyList: false" in (await person.get("/app-config.js")).body
 
 
 async def test_its_files_are_at_the_root_and_its_configuration_is_ours(tmp_path):
@@ -55,7 +63,7 @@ async def test_its_files_are_at_the_root_and_its_configuration_is_ours(tmp_path)
 async def test_without_the_viewer_the_page_says_how_to_add_it(tmp_path):
     person = browser(tmp_path, viewer=False)
     await person.sign_in()
-    reply = await person.get("/viewer")
+    reply = await person.get("/viewer/viewer")
     assert reply.status == 400
     assert b'href="/settings/viewer"' in reply.body
 

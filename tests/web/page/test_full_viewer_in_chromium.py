@@ -46,13 +46,9 @@ def node(clinics, open_page, tmp_path):
 
 
 @pytest.mark.release
-def test_it_lists_all_clinics_studies_and_beside_an_opened_one_only_those_of_this_person(
-    node, open_page
-):
-    page = open_page(node, "/viewer", role="viewer")
+def test_beside_an_opened_study_it_lists_only_those_of_this_person(node, open_page):
+    page = open_page(node, "/studies", role="viewer")
     page.set_default_timeout(120_000)
-    for _, _, _, _, description in STUDIES:
-        page.get_by_text(description).wait_for()
     page.goto(f"/viewer/viewer?StudyInstanceUIDs={STUDIES[1][1]}")
     page.locator("[data-cy=study-browser-thumbnail] img").wait_for()
     page.get_by_text("Anna here").wait_for()
@@ -60,9 +56,11 @@ def test_it_lists_all_clinics_studies_and_beside_an_opened_one_only_those_of_thi
 
 
 def test_it_hides_its_patients_while_nobody_is_signed_in(node, open_page):
-    page = open_page(node, "/viewer", role="viewer")
+    page = open_page(node, "/studies", role="viewer")
     page.set_default_timeout(120_000)
-    page.get_by_text("Anna here").wait_for()
+    page.goto(f"/viewer/viewer?StudyInstanceUIDs={STUDIES[0][1]}")
+    page.locator("[data-cy=study-browser-thumbnail] img").first.wait_for()
+    page.locator("[data-cy=viewport-overlay-bottom-left]").get_by_text("W:").wait_for()
     page.context.clear_cookies()
     page.get_by_text("Anna here").wait_for(state="hidden")
     page.get_by_label("Password").press_sequentially(PASSWORD + "\n")

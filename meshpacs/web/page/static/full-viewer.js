@@ -18,7 +18,8 @@ window.config = {
   extensions: [],
   modes: [],
   customizationService: {},
-  showStudyList: true,
+  // OHIF's own list ends after 101 studies without saying so.
+  showStudyList: false,
   showLoadingIndicator: true,
   strictZSpacingForVolumeViewport: true,
   groupEnabledModesFirst: true,

@@ -91,7 +91,12 @@ class FullViewer(Views):
     @get("/viewer")
     @get("/viewer/{path:path}")
     async def index(self, request: Request) -> Response:
-        """Serve the viewer's `index.html`, including at the URLs that its scripts generate."""
+        """Serve the viewer's `index.html` at the URLs that its scripts generate.
+
+        The address of its study list, which is turned off, leads to the view "Studies".
+        """
+        if not request.path_params.get("path"):
+            return redirect(request, "/studies")
         file = self._writer.viewer_files.find("index.html")
         if file is None:
             raise LocalFault(
