@@ -19,9 +19,11 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, Level
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.study_sender import send_studies
+from meshpacs.dicom.scp.worklist_entries import Entry, find_entry
 from meshpacs.dicom.scu.requestor import AeEndpoint
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests, request_commitment
 from meshpacs.dicom.tls_key_store import TlsCredentials, missing_key_error
+from meshpacs.features.attachments.referrals import move_referrals
 from meshpacs.features.prefetch.worklist import day_json
 from meshpacs.features.reports.views import KeyImages
 from meshpacs.features.whole_node import WholeNode
@@ -273,6 +275,14 @@ async def _commit(
 async def _scheduled(node: WholeNode, *, date: str = "") -> object:
     worklist = Worklist.of(node.context.home, node.context.config.config)
     return await day_json(worklist, node, node.prefetch, date)
+
+
+@ROUTES.add("POST /v1/scheduled/referrals")
+async def _move_referrals(node: WholeNode, *, entry: str, before: Entry) -> object:
+    """Gives the referrals of a changed `entry` to its patient; `before` has its former values."""
+    step = await trio.to_thread.run_sync(find_entry, node.context.home, entry)
+    await move_referrals(node, before, step)
+    return {}
 
 
 @ROUTES.add("POST /v1/config/reload")

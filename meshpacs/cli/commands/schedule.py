@@ -90,11 +90,15 @@ def change(accession_number: str, *, anyway: bool, home: Home, **fields: str | N
     from meshpacs.common.structs import replace
     from meshpacs.dicom.scp.worklist_entries import entry_of, find_entry, save_entry
 
-    stored = entry_of(find_entry(home, accession_number))
+    step = find_entry(home, accession_number)
+    stored = entry_of(step)
     changed = replace(stored, **_given(fields))
     if not anyway and _given(fields).keys() & IDENTIFYING:
         yield from _check_unused(home, changed, stored)
-    yield from _answer("Changed", save_entry(home, changed, accession_number))
+    saved = save_entry(home, changed, accession_number)
+    yield from _answer("Changed", saved)
+    if (saved.patient, saved.sex) != (stored.patient, stored.sex):
+        yield from _move_referrals(home, stored, step.file.stem)
 
 
 @home_command(schedule)
@@ -242,6 +246,17 @@ def _check_unused(home: Home, typed: "Entry", stored: "Entry | None" = None) -> 
         yield warning(words["known_name"].format(name=person_name(name)))
     if born := known.get("birth_date"):
         yield warning(words["known_birth_date"].format(day=iso_day(born)))
+
+
+def _move_referrals(home: Home, before: "Entry", name: str) -> Output:
+    """Have the node give the referrals of a changed entry to its new patient."""
+    from meshpacs.common.structs import asdict
+
+    body = {"entry": name, "before": asdict(before)}
+    try:
+        Client(home).post("/v1/scheduled/referrals", body, answer_s=FIND_S)
+    except NodeNotRunning:
+        yield warning("The node is off, so a referral of this entry keeps the former patient.")
 
 
 def _given(fields: dict[str, str | None]) -> dict[str, str]:

@@ -13,7 +13,13 @@ from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, first_text, stripp
 from meshpacs.dataset.dates import parse_da
 from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.modality_worklist import Worklist, with_timeout
-from meshpacs.dicom.scp.worklist_entries import Entry, Identifiers, entry_of, json_entry
+from meshpacs.dicom.scp.worklist_entries import (
+    Entry,
+    Identifiers,
+    entry_of,
+    former_accessions,
+    json_entry,
+)
 from meshpacs.node.patients.person import PERSON_TAGS, Person, study_uid_of
 from meshpacs.node.patients.timeline import Timeline, find_timelines, has_only_attachments
 from meshpacs.node.patients.views import NotAsked, Unsought
@@ -50,6 +56,7 @@ class Examination(Frozen):
         performed = (step.orders[0].study_uid for step in self.progress.steps)
         uids = {first_text(self.step.record, worklist_files.STUDY_UID), *performed}
         entry = entry_of(self.step)
+        former = former_accessions(self.step)
         own = list[str]()
         attached = list[Match]()
         priors = list[Match]()
@@ -57,11 +64,13 @@ class Examination(Frozen):
             # Some modalities keep only the accession number.
             accession = stripped_text(match.record, worklist_files.ACCESSION_NUMBER)
             is_ordered = node.node in match.holders and entry.accession == accession != ""
+            # A former number may have been a prior's, so it counts only for attachments.
+            was_ordered = node.node in match.holders and accession in former
             if study_uid_of(match) in timeline.matching:
                 priors.append(match)
             elif study_uid_of(match) in uids:
                 own.append(study_uid_of(match))
-            elif is_ordered and has_only_attachments(match):
+            elif (is_ordered or was_ordered) and has_only_attachments(match):
                 attached.append(match)
             elif is_ordered and not self.shares_accession:
                 own.append(study_uid_of(match))

@@ -24,6 +24,7 @@ from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.uids import new_uid
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.dicom.scp.worklist_files import (
+    ACCESSION_NUMBER,
     STEP_ID,
     Step,
     read_steps,
@@ -64,6 +65,11 @@ OF_STEP = {
 """The attribute of each field of `Entry`."""
 
 STEPS = "ScheduledProcedureStepSequence"
+
+FORMER = "ModifiedAttributesSequence"
+"""The attribute with an entry's former accession numbers, which its referrals may still have."""
+
+FORMER_KEPT = 8
 
 OF_ORDER = {
     "study_uid": "StudyInstanceUID", "procedure_id": "RequestedProcedureID",
@@ -138,6 +144,12 @@ def entry_of(step: Step) -> Entry:
     entry = Entry(**_values(step.record, OF_ENTRY), **_values(step.item, OF_STEP))
     requested = _values(step.record, {"text": "RequestedProcedureDescription"})["text"]
     return replace(entry, description=entry.description or requested)
+
+
+def former_accessions(step: Step) -> list[str]:
+    """The accession numbers that an entry has had before, the oldest first."""
+    items = (item for item in step.record.get(tag_of(FORMER) or 0, ()) if not isinstance(item, str))
+    return [number for item in items if (number := first_text(item, ACCESSION_NUMBER).strip())]
 
 
 def _values(record: Record, keywords: dict[str, str]) -> dict[str, str]:
@@ -275,6 +287,10 @@ def _save(home: Home, name: str, entry: Entry, order: Identifiers | None) -> tup
             if (was.patient_name, was.birth_date) == (entry.patient_name, entry.birth_date):
                 kept = Identifiers(attributes=had.attributes, step_attributes=had.step_attributes)
                 identifiers = identifiers.changed_by(kept)  # the warnings are still this person's
+        numbers = dict.fromkeys((*former_accessions(old), was.accession))
+        former = [{"AccessionNumber": number} for number in numbers if number != entry.accession]
+        history = Identifiers(attributes={FORMER: former[-FORMER_KEPT:]})
+        identifiers = identifiers.changed_by(history)
     else:
         others = _without_old(others, now.date())
     if order:

@@ -144,6 +144,7 @@ class PatientCorrections(Component):
         confirmed: bool,
         is_listed: bool = False,
         is_merge: bool = False,
+        local_only: bool = False,
     ) -> PatientCorrectionView:
         """Correct a study, all studies with a Patient ID, or some images of a study.
 
@@ -151,7 +152,7 @@ class PatientCorrections(Component):
         a dry run. `is_listed` says that the source of a migration lists the studies; no other
         clinic is asked about them then. `is_merge` says that both Patient IDs are linked. The
         link carries restrictions and opt-outs over, and the new ID may have studies under a former
-        name.
+        name. With `local_only`, no other clinic is asked about the new patient.
 
         Raises:
             LocalFault: there is no such study, only others can correct it, two people would be
@@ -170,8 +171,10 @@ class PatientCorrections(Component):
             still_merged = self._still_merged(studies, part)
             for uid in studies:
                 self._corrections.check_can_withdraw(uid)
-        elif is_listed or is_merge:
-            checked = await self._check_given(rows, values, is_listed=is_listed, is_merge=is_merge)
+        elif is_listed or is_merge or local_only:
+            checked = await self._check_given(
+                rows, values, local_only=is_listed or local_only, is_merge=is_merge
+            )
         else:
             checked = await self._check_typed(rows, values, patient_id, part)
             values = checked.values
@@ -278,12 +281,17 @@ class PatientCorrections(Component):
         return views
 
     async def _check_given(
-        self, rows: Collection[Match], values: Mapping[int, str], *, is_listed: bool, is_merge: bool
+        self,
+        rows: Collection[Match],
+        values: Mapping[int, str],
+        *,
+        local_only: bool,
+        is_merge: bool,
     ) -> _CheckedValues:
-        """Check the values of a migration or a merge, which are used as they are."""
-        others = await self._others_with_id(rows, values, local_only=is_listed)
+        """Check the values of a migration, a merge or an entry, which are used as they are."""
+        others = await self._others_with_id(rows, values, local_only=local_only)
         differing = await self._check_one_person(
-            rows, values, others, local_only=is_listed, is_merge=is_merge
+            rows, values, others, local_only=local_only, is_merge=is_merge
         )
         return _CheckedValues(values, differing)
 

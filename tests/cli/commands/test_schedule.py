@@ -109,6 +109,23 @@ def test_the_patient_id_of_somebody_else_needs_anyway_and_an_erasure_names_entri
     assert "The name stays in the worklist: NEXT." in erased.output
 
 
+@pytest.mark.expensive
+@pytest.mark.live
+def test_a_referral_follows_an_entry_that_a_command_changes(tmp_path):
+    (letter := tmp_path / "letter.pdf").write_bytes(b"%PDF-1.4\n%%EOF\n")
+    with mesh(tmp_path, 1) as (node,):
+
+        def run(*words):
+            done = CliRunner().invoke(meshpacs, [*words, "--home", str(node.home)])
+            assert done.exit_code == 0, done.exception
+            return done.output
+
+        save_entry(Home(node.home), EVA)
+        run("attach", str(letter), "--scheduled", "A1")
+        run("schedule", "change", "A1", "--patient-id", "8", "--name", "Anders, Bela", "--anyway")
+        assert "Anders" in run("find", "PatientID=8")
+
+
 def test_a_command_says_how_it_has_read_values_and_warns_of_an_unknown_modality(home):
     def add(*words):
         words = (

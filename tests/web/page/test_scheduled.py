@@ -236,23 +236,63 @@ async def test_a_referral_is_no_image_and_opens_beside_the_images(nord, tmp_path
         await find_scheduled(nord.service, step.scheduled.order.accession)
 
 
+ANOTHER = {"patient_id": "10", "family": "Alt", "given": "Uwe", "birth_date": "1950-03-03"}
+
+
+async def patient_of_study(node, uid):
+    patient = (await node.service.patients.person_of(uid)).patient
+    return patient.number, patient.patient_name
+
+
 @pytest.mark.parametrize(
-    ("change", "is_possible"),
-    [({"patient_id": "10"}, True), ({"family": "Alt", "birth_date": "1950-03-03"}, True),
-     ({"patient_id": "10", "family": "Alt", "birth_date": "1950-03-03"}, False)],
+    "changes",
+    [[{"accession": "A2"}], [{"patient_id": "10"}], [{"family": "Alt"}], [ANOTHER],
+     [{"accession": "A2"}, {"accession": "A3", "patient_id": "10"}, ANOTHER]],
 )  # fmt: skip
-async def test_a_referral_never_follows_an_entry_to_another_patient(
-    nord, tmp_path, change, is_possible
-):
+async def test_a_referral_follows_its_examination(nord, tmp_path, changes):
     person = await browser(nord.service, tmp_path)
     address = await referral_address(person)
     letter = (await attach(person, address)).json["study"]
     (step,) = read_entries(nord.home)
-    await person.post(f"/scheduled/{step.file.stem}", NEW | change | {"anyway": "on"})
-    page = await text_of(person, DAY)
-    assert 'class="attached" href' not in page
-    assert (letter in page, "Possibly:" in page) == (is_possible, is_possible)
+    accession = {"accession": step.scheduled.order.accession}
+    warned = await person.post(f"/scheduled/{step.file.stem}", NEW | ANOTHER | accession)
+    assert b"follows it to this patient" in warned.body
+    form = NEW | {"anyway": "on"}
+    for change in changes:
+        form |= change
+        assert (await person.post(f"/scheduled/{step.file.stem}", form)).status == 303
+        assert f'class="attached" href="/images/{letter}"' in await text_of(person, DAY)
+        name = f"{form['family']}^{form['given']}"
+        assert await patient_of_study(nord, letter) == (form["patient_id"], name)
     assert (await attach(person, address)).status == 400, "a form that was opened before"
+
+
+async def test_neither_images_nor_another_examinations_referral_follow_an_entry(nord, tmp_path):
+    person = await browser(nord.service, tmp_path)
+    letter = (await attach(person, await referral_address(person))).json["study"]
+    (step,) = read_entries(nord.home)
+    values = {"PatientName": "Neu^Ida", "PatientBirthDate": "19800202"}
+    image = file("1.9", "9", values, accession=step.scheduled.order.accession)
+    await nord.take_in(tmp_path / "new", {"3": image})
+    form = NEW | {"anyway": "on", "patient_id": "11"}
+    await person.post(f"/scheduled/{step.file.stem}", form)
+    assert await patient_of_study(nord, "1.9") == ("9", "Neu^Ida")
+    await person.post(f"/scheduled/{step.file.stem}", form | ANOTHER | {"accession": "A2"})
+    assert await patient_of_study(nord, letter) == ("11", "Neu^Ida")
+    await person.post(f"/scheduled/{step.file.stem}", form | ANOTHER | {"family": "Ald"})
+    assert await patient_of_study(nord, letter) == ("11", "Neu^Ida")
+    assert 'class="attached" href' not in await text_of(person, DAY)
+
+
+async def test_staff_are_told_if_a_referral_cannot_follow(nord, tmp_path):
+    person = await browser(nord.service, tmp_path)
+    letter = (await attach(person, await referral_address(person))).json["study"]
+    (step,) = read_entries(nord.home)
+    await nord.service.restrictions.restrict("9")
+    form = NEW | {"anyway": "on", "patient_id": "10"}
+    reply = await person.post(f"/scheduled/{step.file.stem}", form)
+    assert b"its referral still has the former patient" in reply.body
+    assert await patient_of_study(nord, letter) == ("9", "Neu^Ida")
 
 
 @pytest.mark.parametrize("reason", ["restricted", "no consent"])

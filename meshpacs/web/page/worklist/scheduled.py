@@ -34,6 +34,7 @@ from meshpacs.dicom.scp.worklist_entries import (
     save_entry,
 )
 from meshpacs.dicom.scp.worklist_warnings import Warnings, warnings_of
+from meshpacs.features.attachments.referrals import find_referrals, move_referrals
 from meshpacs.features.practice_software.hl7.department_store import Decision, DepartmentStore
 from meshpacs.features.practice_software.model.results import ResultState
 from meshpacs.features.prefetch.views import PriorsView
@@ -292,6 +293,9 @@ class ScheduledViews(Views):
             if "consent" in form:  # first, as sending the form again repeats it without harm
                 await self._node.consents.give(entry.patient_id)
             entry = await trio.to_thread.run_sync(save_entry, home, typed, old)
+            if stored is not None:
+                step = await trio.to_thread.run_sync(find_entry, home, old)
+                await move_referrals(self._node, stored, step)
         except LocalFault as fault:
             return await self._form(request, typed, fault, sent=form)
         return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
@@ -334,10 +338,12 @@ class ScheduledViews(Views):
         code = entry.modality.strip().upper()
         is_unusual = codes_of(code) == (code,) and unusual_modality(code)
         usual = sorted(await self._node.finder.modalities())
+        name = request.path_params["entry"]
+        is_doubtful = known is not None or isinstance(error, InUse)
         return self._writer.page(
             request,
             "scheduled_entry.html",
-            name=request.path_params["entry"],
+            name=name,
             entry=entry,
             family=family,
             given=given,
@@ -350,9 +356,14 @@ class ScheduledViews(Views):
             agrees="consent" in sent,
             filled=sent.get("filled", ""),
             unusual=code if (error or known) and is_unusual else "",
-            doubtful=known is not None or isinstance(error, InUse),
+            doubtful=is_doubtful,
+            has_referral=is_doubtful and name != "new" and await self._has_referral(name),
             iso_day=_iso_day,
         )
+
+    async def _has_referral(self, name: str) -> bool:
+        step = await trio.to_thread.run_sync(find_entry, self._node.context.home, name)
+        return bool(await find_referrals(self._node, step, entry_of(step).patient))
 
     def _stations(self) -> Sequence[str]:
         with suppress(LocalFault):  # the view "Mesh" lists the error in the file
