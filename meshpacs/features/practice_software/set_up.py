@@ -82,5 +82,5 @@ def set_up(node: NodeService, reports: Reports, migration: Migration) -> Practic
     context.checks.add(
         Report.HEALTH, results.problems, kind=ProblemKind.RESULTS, before=node.rejections.problems
     )
-    gdt = GdtFolder(node, outbox)
+    gdt = GdtFolder(node)
     return PracticeSoftware(node, reports, filing, results, watcher, gdt, RecentCallers())

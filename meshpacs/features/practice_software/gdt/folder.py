@@ -24,7 +24,6 @@ from meshpacs.features.practice_software.gdt.records import (
 )
 from meshpacs.features.practice_software.gdt.requests import GdtRequests, file_name
 from meshpacs.features.practice_software.gdt.result_files import folder_fault
-from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.node.core.checks import Report
 from meshpacs.node.core.config import Config
 from meshpacs.node.patients.views import StudyPatient
@@ -47,10 +46,9 @@ class _File(Frozen, order=True):
 
 class GdtFolder(Component):
     _node: NodeService
-    _outbox: Outbox
 
     def __post_init__(self) -> None:
-        self._requests = GdtRequests(self._node, self._outbox)
+        self._requests = GdtRequests(self._node)
         self._pending: dict[_File, float] = {}
         """When each file was first seen in its current state."""
         self._applied: set[_File] = set()

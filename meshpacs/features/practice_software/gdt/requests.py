@@ -1,7 +1,7 @@
 """`GdtRequests`: applies the records of a file, or keeps it with the reason why it is unusable.
 
-GDT has no order numbers. A request for the same patient, device, procedure and test on the same
-day is a repetition, unless the examination has been done meanwhile.
+GDT has no order numbers, so each request is an examination of its own. A needless entry is seen and
+cancelled, whereas a missing one leaves images without their order.
 """
 
 import re
@@ -29,7 +29,6 @@ from meshpacs.features.practice_software.gdt.records import (
 from meshpacs.features.practice_software.hl7.codec import dicom_name
 from meshpacs.features.practice_software.model.examinations import fitted_description, side_in
 from meshpacs.features.practice_software.orders import Mention, Order, place_order
-from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.practice_store import OrderNumbers, RefusedMessage, Source, name_for
@@ -37,6 +36,12 @@ from meshpacs.typed.modalities import MODALITIES, codes_of
 
 SHOW_S = 60.0
 """Seconds that a request to show a patient waits for its browser."""
+
+REWRITTEN_S = 3.0
+"""Seconds within which a file that is written again has the same requests.
+
+That happens after a double click, and on shares that set a file's time once more when it is closed.
+"""
 
 _FIELDS = {
     "patient_id": Field.PATIENT_ID, "patient_name": Field.FAMILY_NAME,
@@ -55,6 +60,14 @@ class FileName(Frozen):
     modality: str
     """The device's modality, from `gdt.devices`."""
     of_result: str
+
+
+class _Place(Frozen):
+    """Where a record was read: its file, its position there, and the time of that file."""
+
+    file: str
+    number: int
+    written_s: float
 
 
 def file_name(name: str, devices: Sequence[str] = ()) -> FileName | None:
@@ -78,7 +91,6 @@ def file_name(name: str, devices: Sequence[str] = ()) -> FileName | None:
 
 class GdtRequests(Component):
     _node: NodeService
-    _outbox: Outbox
 
     def __post_init__(self) -> None:
         self._store = self._node.practice_store
@@ -116,7 +128,7 @@ class GdtRequests(Component):
                 if record is records[-1] and extent_of(data) is Extent.SHORT:
                     _require(record, Field.FAMILY_NAME, Field.GIVEN_NAME, Field.BIRTH_DATE)
                 if not await self._store.was_handled(digest):
-                    await self._apply_record(parts, record)
+                    await self._apply_record(parts, record, _Place(name, number, written_s))
                     await self._store.note_handled(digest)
             except InvalidValue as fault:
                 field = _FIELDS.get(fault.field, Field.RECORD_TYPE)
@@ -130,7 +142,7 @@ class GdtRequests(Component):
         if faults:
             raise faults[0]
 
-    async def _apply_record(self, name: FileName, record: Record) -> None:
+    async def _apply_record(self, name: FileName, record: Record, place: _Place) -> None:
         kind = record[Field.RECORD_TYPE]
         source = Source("gdt", record[Field.SENDER])
         if kind not in (RecordType.REQUEST, RecordType.SHOW, RecordType.PATIENT):
@@ -144,7 +156,7 @@ class GdtRequests(Component):
             return
         _require(record, Field.FAMILY_NAME)
         if kind == RecordType.REQUEST:
-            await self._order(name, source, record, entry)
+            await self._order(name, source, record, entry, place)
             return
         now = datetime.now(UTC).astimezone()
         given = asdict(entry).items()
@@ -153,7 +165,9 @@ class GdtRequests(Component):
         await proposals.propose(self._node, change)
         await patient_changes.update_worklist(self._node, change)
 
-    async def _order(self, name: FileName, source: Source, record: Record, entry: Entry) -> None:
+    async def _order(
+        self, name: FileName, source: Source, record: Record, entry: Entry, place: _Place
+    ) -> None:
         procedure = record[Field.PROCEDURE]
         today = datetime.now(UTC).astimezone().date()
         modality = name.modality or _modality(procedure) or _modality(name.device) or "OT"
@@ -163,15 +177,15 @@ class GdtRequests(Component):
         entry = replace(
             entry, modality=modality, description=fitted_description(described, side_in(described))
         )
-        same = entry.patient_id, entry.birth_date, name.device.upper(), procedure, today
-        numbers = OrderNumbers(name_for(*same, *filter(None, (test, record[Field.TEST_NAME])))[:16])
+        same = place.file, place.number, today, entry.patient_id, entry.birth_date, described, test
+        numbers = OrderNumbers(name_for(*same)[:16])
         while orders := await self._store.orders_with(numbers):
-            if not await self._outbox.is_answered(orders[0].name):
+            if abs(float(orders[0].details["written_s"]) - place.written_s) <= REWRITTEN_S:
                 break
             numbers = OrderNumbers(name_for(numbers)[:16])
         details = {
             "device": record[Field.RECEIVER], "procedure": procedure, "charset": record.charset,
-            "file": name.of_result, "test": test,
+            "file": name.of_result, "test": test, "written_s": str(place.written_s),
         }  # fmt: skip
         notes = described if described != entry.description else "", record[Field.COMMENT]
         comments = {"RequestedProcedureComments": text} if (text := " ".join(notes).strip()) else {}

@@ -107,10 +107,6 @@ class Outbox(SqliteStore):
         rows = await self.execute(f"{select} ORDER BY rowid", study_uid, channel)
         return [(number, msgspec.json.decode(data, type=OrderReference)) for number, data in rows]
 
-    async def is_answered(self, order_name: str) -> bool:
-        """Whether an order has a study."""
-        return bool(await self.execute("SELECT 1 FROM answered WHERE name = ?", order_name))
-
     # ------------------------------------------------------------ the receivers' charts
 
     async def filed(self, study_uid: str, withdrawal: str = "") -> list[Filed]:

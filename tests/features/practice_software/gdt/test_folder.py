@@ -48,15 +48,23 @@ def test_no_beginning_of_a_file_counts_as_whole():
 
 async def test_every_spelling_of_a_request_makes_the_same_one_entry(practice):
     for data in (
-        CLEAN, CLEAN * 2, CLEAN.replace(b"\r", b""), CLEAN.replace(b"\n", b""), CLEAN.strip(),
+        CLEAN, CLEAN.replace(b"\r", b""), CLEAN.replace(b"\n", b""), CLEAN.strip(),
         b"\r\n" + CLEAN + b"\r\n\x1a", re.sub(rb"(?m)^...", b"000", CLEAN),
         CLEAN.replace(b"810000", b"810009"), b"\xef\xbb\xbf" + gdt_file(charset="utf-8"),
         gdt_file(f9206="1", f3101="M}ller"), gdt_file(f3103="19700131", f3110="w"),
     ):  # fmt: skip
-        (entry,) = await practice.write(data)
+        (entry,) = await practice.write(data, written_s=1000)
         values = entry.patient_name, entry.birth_date, entry.sex, entry.modality, entry.issuer
         assert values == ("Müller^Eva", "19700131", "F", "US", "NORD")
         assert names(practice) == await refused(practice) == []
+
+
+async def test_a_repeated_request_is_a_second_examination_unless_it_is_a_double_click(practice):
+    for written_s, count in ((1000, 1), (1001, 1), (1010, 2), (1011, 2), (1000, 2)):
+        assert len(await practice.write(CLEAN, written_s=written_s)) == count
+    assert len(await practice.write(CLEAN, "SONOEDV1.001", 1000)) == 3
+    entries = await practice.write(CLEAN * 2, written_s=2000)
+    assert len({entry.accession for entry in entries}) == 5
 
 
 async def test_a_half_written_file_waits_and_blocks_no_other(practice):
@@ -131,7 +139,6 @@ async def test_results_answer_in_the_manner_of_the_request_and_overwrite_nothing
     assert await practice.settle() == []
     fields = gdt_fields(file.read_bytes())
     assert fields[6220][1:4] == ["a|^<b> != 5 µm, Lódz", "01030008", " ".join(["wort"] * 12)]
-    assert len(await practice.write(CLEAN)) == 2, "a second examination on the same day"
 
 
 async def test_a_result_names_a_second_owner_that_does_not_answer(practice, monkeypatch):

@@ -1,5 +1,6 @@
 """A node with practice software beside it: a GDT folder, and an HL7 receiver."""
 
+import os
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
@@ -109,9 +110,11 @@ class Practice:
         await self.store(study, **values)
         return await self.settle()
 
-    async def write(self, data, name="SONOEDV1.GDT"):
+    async def write(self, data, name="SONOEDV1.GDT", written_s=None):
         """Write a GDT file, and return the worklist's entries."""
         (self.folder / name).write_bytes(data)
+        if written_s is not None:
+            os.utime(self.folder / name, (written_s, written_s))
         await self.gdt.worker.catch_up()
         return [*map(entry_of, read_entries(self.node.home))]
 
