@@ -41,8 +41,11 @@ AGE = "00101010"
 BIRTH_DATE = "00100030"
 STUDY_DATE = "00080020"
 
-MAX_NUMBERS = 8
-"""If an attribute has more numbers or times than this, only its least and greatest are kept."""
+MAX_LISTED_NUMBERS = 64
+"""Of one element with more numbers, such as a contour, only the least and greatest are kept."""
+
+_LAST_KINDS = {Kind.NUMBER: 1, Kind.TIME: 1, Kind.UID: 2}
+"""The kinds that are left out of a document that is too long, beginning with the highest."""
 
 _CONTROL = re.compile("[\0-\x08\x0b\x0e-\x1f\x7f-\x9f]")
 _INSTANCE = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -63,20 +66,12 @@ def make_document(instances: Iterable[bytes], codec: str) -> Document:
             new[AGE] = {"vr": "AS", "Value": [age]}
         previous = attributes
         for tag, kind, value in _values(new, codec):
-            values = found.setdefault((tag, kind), {})
-            values[value] = None
-            if kind in (Kind.NUMBER, Kind.TIME) and len(values) > 100 * MAX_NUMBERS:
-                # Shorten the list early: contours have millions of numbers.
-                ordered = _sorted(kind, values)
-                found[tag, kind] = dict.fromkeys(ordered[:MAX_NUMBERS] + ordered[-1:])
+            found.setdefault((tag, kind), {})[value] = None
     document = []
     free = MAX_DOCUMENT_CHARACTERS
-    for tag, kind in sorted(found, key=lambda key: (key[1] is Kind.UID, key)):
+    for tag, kind in sorted(found, key=lambda key: (_LAST_KINDS.get(key[1], 0), key)):
         kept = []
-        texts = list(found[tag, kind])
-        if kind in (Kind.NUMBER, Kind.TIME) and len(texts) > MAX_NUMBERS:
-            texts = _sorted(kind, texts)[:: len(texts) - 1]
-        for text in texts:
+        for text in found[tag, kind]:
             if len(text) <= free:
                 free -= len(text)
                 kept.append(text)
@@ -93,8 +88,12 @@ def _derived_age(data_set: dict[str, Any]) -> str:
     return "" if number_in(age) else age_at(born, day)
 
 
-def _sorted(kind: Kind, values: Iterable[str]) -> list[str]:
-    return sorted(values, key=lambda text: number_in(text) or 0 if kind is Kind.NUMBER else text)
+def _without_bulk(kind: Kind, values: list[Any]) -> list[Any]:
+    """The values of one element, or the ends of a long list: contours have millions of numbers."""
+    if kind is not Kind.NUMBER or len(values) <= MAX_LISTED_NUMBERS:
+        return values
+    numbers = {n: value for value in values if (n := number_in(f"{value}")) is not None}
+    return [numbers[min(numbers)], numbers[max(numbers)]] if numbers else []
 
 
 def _values(data_set: dict[str, Any], codec: str) -> Iterator[tuple[int, Kind, str]]:
@@ -109,7 +108,7 @@ def _values(data_set: dict[str, Any], codec: str) -> Iterator[tuple[int, Kind, s
                 if NUMBER.fullmatch(text):
                     yield tag, Kind.NUMBER, text
         kind = KINDS.get(vr, Kind.TEXT)
-        for value in attribute.get("Value", ()):
+        for value in _without_bulk(kind, attribute.get("Value", [])):
             if vr == "SQ":
                 yield from _values(value, codec)
             elif isinstance(value, dict):

@@ -37,7 +37,7 @@ from meshpacs.query.text import TextQuery, parse_text
 
 FILE = "text.sqlite"
 
-VERSION = 3
+VERSION = 4
 """The file's version. Raise it when the schema, the documents or their tokens change."""
 
 SCHEMA = f"""

@@ -26,10 +26,15 @@ SERIES_BITS = 20
 
 OF_STUDY = f"document BETWEEN ?1 << {SERIES_BITS} AND (?1 + 1 << {SERIES_BITS}) - 1"
 
-_IN_RANGE = "document FROM numbers WHERE tag = ?1 AND number BETWEEN ?2 AND ?3"
+# A series can have hundreds of numbers in a range.
+_IN_RANGE = (
+    "document FROM (SELECT DISTINCT document FROM numbers"
+    " WHERE tag = ?1 AND number BETWEEN ?2 AND ?3)"
+)
 _IN_RANGE_OF_STUDIES = (
-    "document FROM json_each(?4) CROSS JOIN numbers WHERE tag = ?1 AND number BETWEEN ?2 AND ?3"
-    f" AND document BETWEEN value << {SERIES_BITS} AND (value + 1 << {SERIES_BITS}) - 1"
+    "document FROM (SELECT DISTINCT document FROM json_each(?4) CROSS JOIN numbers"  # noqa: S608
+    " WHERE tag = ?1 AND number BETWEEN ?2 AND ?3"
+    f" AND document BETWEEN value << {SERIES_BITS} AND (value + 1 << {SERIES_BITS}) - 1)"
 )
 
 

@@ -263,6 +263,15 @@ def test_a_frequent_word_has_ten_patients_and_is_no_name(archive: Archive) -> No
     assert archive.text.frequent(["thorax", "mueller", "rare", "own", "eva", '"']) == {"thorax"}
 
 
+def test_each_number_and_time_of_a_long_series_is_found(archive: Archive) -> None:
+    for n in range(10, 30):
+        take(archive, file_of(f"1.1.{n}", XRayTubeCurrent=str(10 * n), ContentTime=f"10{n}00"))
+    archive.text.catch_up()
+    for text in ("XRayTubeCurrent:200", "XRayTubeCurrent:195..205", "ContentTime:102000"):
+        assert len(archive.text.studies(text)) == 1
+    assert not archive.text.studies("XRayTubeCurrent:201..209")
+
+
 def test_binary_values_are_left_out_and_long_lists_keep_their_ends(archive: Archive) -> None:
     numbers = "\\".join(map(str, range(1000, 2000))).encode() + b" "
     more = {0x0009_1001: ("UN", b"\1\0hidden"), 0x3006_0050: ("DS", numbers)}
