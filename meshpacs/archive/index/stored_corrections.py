@@ -256,6 +256,27 @@ def find_rule(correction: Correction, record: Record) -> Rule | None:
     return found
 
 
+def for_attachments(former: Rule, correction: Correction) -> Rule | None:
+    """The rule that corrects the instances which meshpacs has made while `former` was in force.
+
+    They have copied the patient of `former`, and get that of the rule that has replaced it. None if
+    no rule has, or if the correction already has a rule for that patient.
+    """
+    received = _identity(former.old_values)
+    copied = _identity({**received, **former.values})
+    of_study = {pack(_identity(r.old_values)): r for r in reversed(correction) if not r.scope}
+    newer = of_study.get(pack(received))
+    if former.scope or newer is None or newer == former or pack(copied) in of_study:
+        return None
+    reverted = {tag: old for tag, old, _ in former.changes if tag in IDENTITY}
+    old = _text_values({**copied, MANUFACTURER: ("meshpacs",)})
+    return replace(newer, old=old, new=corrections.merged(_text_values(reverted), newer.new))
+
+
+def _text_values(record: Record) -> bytes:
+    return corrections.text_values({tag: "\\".join(map(str, record[tag])) for tag in record})
+
+
 def corrected_header(con: sqlite3.Connection, header: Header) -> Header:
     """The header of an instance as the index has it."""
     correction = applied_correction(con, header.study_uid)

@@ -10,7 +10,13 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.index.stored_corrections import MAX_RULES, Rule, read_rule
+from meshpacs.archive.index.stored_corrections import (
+    MAX_RULES,
+    Correction,
+    Rule,
+    for_attachments,
+    read_rule,
+)
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
 from meshpacs.mesh.fetching.manifest import Manifest, shares
@@ -176,11 +182,27 @@ def _use_corrections(
     correction: dict[bytes, Rule] = {}
     for _, rule in valid:
         correction.setdefault(rule.old, rule)
+    in_force = tuple(correction.values())
+    rules = (*in_force, *_rules_for_attachments(archive, store, study_uid, in_force))
     came_from = valid[0].signed.note.by.hex() if valid else ""
-    if not archive.use_correction(study_uid, tuple(correction.values())[:MAX_RULES], came_from):
+    if not archive.use_correction(study_uid, rules[:MAX_RULES], came_from):
         return False
     log.info("study_corrected", study=study_uid, source="notes")
     return True
+
+
+def _rules_for_attachments(
+    archive: Archive, store: NoteStore, study_uid: str, in_force: Correction
+) -> list[Rule]:
+    """The rules for those attachments and reports here that have a former correction's patient.
+
+    An owner signs rules only for the instances that it has, so each holder derives these.
+    """
+    history = _newest_first(signed_rules(store, study_uid))
+    derived = (for_attachments(former, in_force) for _, former in history)
+    rules = list(dict.fromkeys(rule for rule in derived if rule is not None))
+    unused = archive.unused_rules(study_uid, rules) if rules else ()
+    return [rule for rule in rules if rule not in unused]
 
 
 def _newest_first(rules: Collection[SignedRule]) -> list[SignedRule]:

@@ -131,6 +131,29 @@ async def test_the_owners_later_correction_reaches_an_attachment(clinics, tmp_pa
     assert uids(await nord.find()) == ["1.1"]
 
 
+async def test_an_attachment_follows_each_further_correction(clinics, tmp_path, monkeypatch):
+    monkeypatch.setattr("meshpacs.node.corrections.corrections.POLL_S", 0.05)
+    nord, sued = clinics
+
+    async def correct(*typed):
+        values = typed_values(*typed)
+        await sued.service.patient_corrections.correct("1.1", "", values, confirmed=True)
+
+    async def is_shown_as(node, number):
+        found = await node.find(Query(Level.STUDY, ((PATIENT_ID, ()),)), local_only=True)
+        return {match.record[PATIENT_ID] for match in found.matches} == {(number,)}
+
+    await correct("Meier, Anna", "4712", None, None)
+    view = await nord.service.attachments.attach("1.1", PDF, "")
+    for name, number, sex in (("Alt^Uwe", "4713", None), ("Neu^Ida", "4714", "F")):
+        await correct(name, number, None, sex)
+        await until(lambda number=number: is_shown_as(nord, number))
+        data = pydicom.dcmread(await stored(nord, view, tmp_path / number))
+        assert (data.PatientName, data.PatientID, data.IssuerOfPatientID) == (name, number, "SUED")
+    assert (await sued.fetch("1.1")).instances == 2
+    await until(lambda: is_shown_as(sued, "4714"))
+
+
 async def test_each_clinic_erases_its_own_part_of_a_study_with_an_attachment(clinics):
     nord, sued = clinics
     wrong = await nord.service.attachments.attach("1.1", PDF, "")
