@@ -2,7 +2,8 @@
 
 A note counts for instances that this clinic owns, if its AE has sent them or may reject, or if a
 user accepts it. It stays in force, so an instance that arrives later or again is hidden, too. The
-file `rejections.json` has the notes and what was decided about them.
+file `rejections.json` has the notes and what was decided about them. After a handover, the
+predecessor's signed erasures say what it has rejected.
 """
 
 from collections.abc import Callable, Collection
@@ -119,7 +120,8 @@ class Rejections:
         if self._changes.are_pending:
             new = await self._context.executor.read(self._context.archive.new_key_objects)
             notes: list[KeyObject | _Rejection] = [*new, *self._known.values()]
-            if any(note.study_uid == study_uid for note in notes):
+            inherited = self._erasures.inherited(study_uid, self._context.node)
+            if inherited or any(note.study_uid == study_uid for note in notes):
                 await self.worker.catch_up()
 
     async def _apply_due(self, changed: Changed) -> None:
@@ -138,6 +140,13 @@ class Rejections:
             for known in list(self._known.values()):
                 if known.study_uid in due or (retry and (known.why or self._waits(known))):
                     await self._apply(known)
+            node = self._context.node
+            for study_uid in await executor.read(self._with_inherited, changed):
+                own = await executor.read(archive.own_entries, study_uid)
+                await self._erasures.repeat_rejections(study_uid, node, [e.sop_uid for e in own])
+
+    def _with_inherited(self, study_uids: Changed) -> list[str]:
+        return [uid for uid in study_uids if self._erasures.inherited(uid, self._context.node)]
 
     async def _read(self, found: KeyObject) -> RejectionNote | None:
         study = await self._gate.open(LocalUser(upkeep=True), found.study_uid, None)

@@ -149,3 +149,25 @@ async def test_an_image_that_comes_after_its_decision_cannot_be_retrieved_for_a_
     await send(node, instance(WRONG), look=False)
     assert (await node.fetch(STUDY)).instances == (1 if decision == "erasure" else 2)
     assert images(node) == [RIGHT]
+
+
+@pytest.mark.expensive
+async def test_a_predecessors_rejection_hides_an_image_that_its_successor_receives(mesh):
+    new = await mesh.founder()
+    old = await mesh.member("Ost", new)
+    for data in (instance(WRONG), instance(RIGHT), note()):
+        await send(old, data)
+    await until(lambda: images(old) == [RIGHT])
+    await new.fetch(STUDY)
+    await until(lambda: new.service.erasures._store.erased(STUDY, old.context.node))
+    await old.stop()
+    await new.service.membership.revoke("Ost")
+    await new.service.handovers.offer("Ost", "Nord")
+    await send(new, instance(WRONG))
+    await until(lambda: images(new) == [RIGHT])
+    await send(new, instance(third := "1.2.7.1.3"))
+    assert images(new) == [RIGHT, third]
+    await new.service.erasures.stop(STUDY)
+    await until(lambda: WRONG in images(new))
+    await new.service.rejections.worker.catch_up()
+    assert WRONG in images(new)
