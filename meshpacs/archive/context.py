@@ -1,5 +1,6 @@
 """`Storage`: the files, index and settings that all operations of one archive share."""
 
+from collections import deque
 from collections.abc import Callable, Collection
 from enum import StrEnum
 from threading import Lock
@@ -7,8 +8,11 @@ from threading import Lock
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.index.database import IndexDatabase
 from meshpacs.archive.unreadable import UnreadableImages
-from meshpacs.common.ids import NodeId
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.structs import Mutable, field
+
+MAX_RECEIVED = 50_000
+"""Roots in `Storage.received`. They are needed until a restored node has learnt its erasures."""
 
 
 class CorrectionPolicy(StrEnum):
@@ -39,6 +43,11 @@ class Storage(Mutable):
     """The pixel decoder. It is set by the node, which has the decoders."""
     resent: dict[str, None] = field(default_factory=dict)
     """Studies that a modality has resent with different metadata, and that await examination."""
+    received: deque[Digest] = field(default_factory=lambda: deque(maxlen=MAX_RECEIVED))
+    """The roots of the latest instances that were received directly since the archive was opened.
+
+    If the clock is wrong, this tells them from those of an erasure that the index does not know.
+    """
     correcting: Lock = field(default_factory=Lock)
     """Held while the studies in `resent` are corrected."""
     unreadable: UnreadableImages = field(default_factory=UnreadableImages)

@@ -32,12 +32,15 @@ from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common import disk
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import MeshError, Refused
-from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.ids import SECOND, Digest, Micros
 from meshpacs.common.instances import Content
 from meshpacs.common.structs import Frozen
 
 NEVER_US = 2**63 - 1
 """A timestamp later than all others."""
+
+EARLY_CLOCK_US = 300 * SECOND
+"""A clock is wrong if it is earlier by so much than an erasure that this node has signed."""
 
 OWN = "own-"
 """Name prefix of the hidden file of an instance that was received directly."""
@@ -135,7 +138,9 @@ class ErasedInstances:
         Instances received afterwards are new, whatever the clock says, and even if the archive
         still has them because another member lists them. Call this before the erasure is signed. If
         the index may be older than the erasure, call it later and pass the time of the erasure as
-        `at_us`. The instances that have arrived since then count as returned.
+        `at_us`. The instances that have arrived since then count as returned. If the clock is
+        earlier than the erasure, those that this process has received do. With a right clock the
+        times decide, because a process that was resumed from a snapshot has received old ones, too.
         """
         with self._storage.index.reading() as con:
             if at_us is not None and knows_erasure(con, study_uid, version):
@@ -165,6 +170,8 @@ class ErasedInstances:
                 f" AND sop_uid IN (SELECT sop_uid FROM instances {of_study})",
                 (study_uid, now),
             )
+            if at_us is not None and at_us > now + EARLY_CLOCK_US:
+                _date_after(con, study_uid, set(self._storage.received), at_us)
             recover_returned(con, sent_by)
 
         self._storage.index.write(note)
@@ -393,6 +400,21 @@ def knows_erasure(con: Connection, study_uid: str, version: int) -> bool:
     """Whether `note_erasure` was called for this erasure, or a later one."""
     query = "SELECT 1 FROM erased_versions WHERE study_uid = ? AND version >= ?"
     return con.execute(query, (study_uid, version)).fetchone() is not None
+
+
+def _date_after(con: Connection, study_uid: str, roots: set[Digest], at_us: Micros) -> None:
+    """Move the arrival of a study's instances with these roots to `at_us`, if it is earlier."""
+    for table in ("instance", "conflict"):
+        rows = con.execute(
+            f"SELECT {table}, root FROM {table}s JOIN contents USING (content)"  # noqa: S608
+            " WHERE own AND arrived_us < ? AND sop_uid IN (SELECT sop_uid FROM instances"
+            " JOIN series USING (series) JOIN studies USING (study) WHERE study_uid = ?)",
+            (at_us, study_uid),
+        ).fetchall()
+        con.executemany(
+            f"UPDATE {table}s SET arrived_us = ? WHERE {table} = ?",  # noqa: S608
+            [(at_us, number) for number, root in rows if root in roots],
+        )
 
 
 def _blob_of(hidden: Path) -> BlobName | None:

@@ -436,6 +436,7 @@ def _add_to_index(storage: Storage, durable: Sequence[InstanceWriter]) -> list[S
     instances = [writer.written for writer in durable if writer.written is not None]
     if not instances:
         return []
+    storage.received.extend([written.content.root for written in instances if written.own])
     repeatable = all(written.file in storage.blobs.prepared for written in instances)
     results = storage.index.write(
         lambda tx: [add_instance(tx, storage.blobs, written) for written in instances],

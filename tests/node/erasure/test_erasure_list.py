@@ -1,9 +1,12 @@
 """An erased study that is sent again is reported with its sender, until a user decides."""
 
+import shutil
+
 import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health
+from meshpacs.mesh.signed_notes.study_notes import StudyNotes
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import CT, EXPLICIT, dataset, instance
 from tests.node.backup.backed_up_nodes import lose_and_restore, save
@@ -101,6 +104,29 @@ async def start_without(node, *patterns):
         for file in [*node.home.folder.rglob(pattern)]:
             file.unlink()
     await node.start()
+
+
+async def test_new_images_stay_although_a_restored_node_has_an_early_clock(tmp_path, monkeypatch):
+    async with local_mesh(tmp_path) as mesh:
+        node = await mesh.founder()
+        await send(node, "CT1", 1, 2)
+        await node.stop()
+        shutil.copytree(node.home.archive, tmp_path / "older")
+        await node.start()
+        await node.service.erasures.erase(STUDY, "wrong-patient", confirmed=True)
+        await node.stop()
+        shutil.rmtree(node.home.archive)
+        shutil.copytree(tmp_path / "older", node.home.archive)
+        for module in ("index.writer", "erased_instances", "archive"):
+            monkeypatch.setattr(f"meshpacs.archive.{module}.wall_us", lambda: 10**15)
+        with monkeypatch.context() as unheard:
+            unheard.setattr(StudyNotes, "erasures", lambda *_: ())
+            await node.start()
+            await send(node, "CT1", 3)
+        await node.service.erasures.erased_copies.apply()
+        assert [entry.sop_uid for entry in node.context.archive.study_entries(STUDY)] == ["1.3"]
+        (view,) = await node.service.erasure_list.erasures()
+        assert view.returned.senders == ("CT1",)
 
 
 async def test_a_rebuilt_index_keeps_the_finding_and_the_decision(tmp_path):
