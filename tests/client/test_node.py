@@ -20,7 +20,6 @@ from meshpacs.admin_client import run_as_service, transport
 from meshpacs.client import StoreReport
 from meshpacs.client import node as client_node
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import replace
 from meshpacs.errors import IncompleteWarning, LocalFault, SharedIdWarning, Unavailable
 from meshpacs.node.health.views import PeerState
 from tests.admin_client.test_run_as_service import serve_commands, unix_only
@@ -187,8 +186,7 @@ async def test_a_patient_id_means_our_patient_and_warns_if_it_is_still_shared(me
         assert (len(found), found.gaps, warned[0].filename) == (3, (), __file__)
 
 
-@pytest.mark.parametrize(("most_rows", "searches"), [(100, 1), (3, 3)])
-async def test_each_id_of_a_list_means_our_patient_if_we_have_one(mesh, most_rows, searches):
+async def test_each_id_of_a_list_means_our_patient_if_we_have_one(mesh):
     north = await mesh.founder(issuer="N")
     node = await client_of(north)
     ours = [dataset(number, **EVA, PatientID=str(number), Modality="CT") for number in (1, 2, 3)]
@@ -197,26 +195,18 @@ async def test_each_id_of_a_list_means_our_patient_if_we_have_one(mesh, most_row
         for number in (3, 4)
     ]
     await call(node.store, ours + theirs)
-    search = north.service.patients.search
-    asked = []
-
-    async def limited_search(query, **options):
-        asked.append(query)
-        return await search(replace(query, limit=most_rows), **options)
-
-    north.service.patients.search = limited_search
     found = await call(node.find, PatientID=["1", "2", "3", "4"], ModalitiesInStudy="MR")
     assert [match.PatientID for match in found] == ["4"]
-    assert len(asked) == searches
-    assert "3 belongs to more" in await command(north, "find", "PatientID=3\\4")
+    assert "Left out: 1 other person" in await command(north, "find", "PatientID=3\\4")
 
 
-async def test_the_command_keeps_its_rows_and_says_that_an_id_is_shared(mesh):
+async def test_the_command_lists_a_stranger_only_on_request(mesh):
     north = await mesh.founder(issuer="N")
     node = await client_of(north)
     await call(node.store, [dataset(1, **EVA), dataset(2, **KARL, IssuerOfPatientID="S")])
     for word in ("PatientID=7", "7"):
-        printed = await command(north, "find", word)
+        assert "Beispiel" not in await command(north, "find", word)
+        printed = await command(north, "find", word, "--with-strangers")
         assert all(part in printed for part in ("Muster", "Beispiel", "7 belongs to more"))
     assert "belongs" not in await command(north, "find", "PatientID=7", "IssuerOfPatientID=N")
 

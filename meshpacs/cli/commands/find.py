@@ -116,7 +116,7 @@ NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "i
 @click.option(
     "--with-strangers",
     is_flag=True,
-    help="Also list other people who have the Patient ID of this clinic's patient.",
+    help="Also list strangers who have the Patient ID of this clinic's patient.",
 )
 @emergency_option
 @keep_option

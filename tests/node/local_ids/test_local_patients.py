@@ -169,7 +169,7 @@ async def test_the_page_and_a_workstation_list_confirmed_priors_and_no_stranger(
         for text in ("7", "7*"):
             studies, state, switch = await shown(await user.post("/studies", {"text": text}))
             assert studies == {"1.1", "1.2"}
-            assert "Another person also has this Patient ID" in state
+            assert "Another patient also has this Patient ID" in state
         studies, state, switch = await shown(await user.post(switch))
         assert (studies, "These are other people" in state) == ({"1.3"}, True)
         assert (await shown(await user.post(switch, {"back": "1"})))[0] == {"1.1", "1.2"}
