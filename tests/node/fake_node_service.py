@@ -484,7 +484,8 @@ class FakeNodeService:
 
     @cached_property
     def id_searches(self) -> IdSearches:
-        return IdSearches(self.patients, self.local_patients, None, lambda _: ())
+        labels = SimpleNamespace(prior_ids=AsyncMock(return_value=None))
+        return IdSearches(self.patients, self.local_patients, labels, lambda _: ())
 
     async def find_quickly(
         self, query: Query, *, local_only: bool = False, names_patient: bool = False

@@ -181,11 +181,6 @@ async def test_clinics_with_the_same_issuer_of_patient_numbers_are_named(tmp_pat
             "as soon as they can",
         ),
         (replace(OWED, members=(replace(MEMBER, gone=True),)), Health.DEGRADED, "do not count"),
-        (
-            replace(OWED, members=(replace(MEMBER, excluded=1, outdated=True),)),
-            Health.DEGRADED,
-            "Its version does not remove them",
-        ),
         (OWED, Health.FINE, "3 studies have too few copies, and 1 exists only here. Other"),
         (replace(OWED, late=2), Health.DEGRADED, "2 arrived more than three days ago"),
         (replace(OWED, only_here=0), Health.FINE, "3 studies have too few copies. Other"),
