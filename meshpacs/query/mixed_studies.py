@@ -28,7 +28,13 @@ from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Record, stripp
 from meshpacs.query.name_likeness import is_full_name
 from meshpacs.query.naming import BIRTH_DATE
 from meshpacs.query.query import PatientValues, Row
-from meshpacs.query.same_person import Demographics, Ids, compare, contradicts_within_study
+from meshpacs.query.same_person import (
+    Demographics,
+    Ids,
+    Reason,
+    compare,
+    contradicts_within_study,
+)
 
 COMPARED_TAGS = frozenset({PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
 
@@ -85,6 +91,11 @@ def _agree(one: Demographics, other: Demographics) -> bool:
 def is_mixed(patients: Iterable[Demographics], decisions: Decisions = no_decisions) -> bool:
     """Whether a study with these patients has two people."""
     return any(find_strangers(patients, decisions).values())
+
+
+def are_one_patient(one: Demographics, other: Demographics) -> bool:
+    """Whether two owners' versions of one study name one person, who may have married."""
+    return compare(one, other, Ids.LINKED) is Reason.FAMILY_NAME or not is_mixed((one, other))
 
 
 class SelectedPatient(NamedTuple):

@@ -221,7 +221,7 @@ class FakeRetrieving:
     def leave_out(self, entries) -> None:
         assert not entries
 
-    async def has_newer_correction(self) -> bool:
+    async def has_newer_correction(self, entries) -> bool:
         return False
 
     async def is_corrected(self) -> bool:

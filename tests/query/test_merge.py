@@ -642,3 +642,21 @@ def test_a_series_that_only_the_other_owner_has_is_listed_with_the_askers_patien
     matches = merge(Level.SERIES, rows, {}, None, ANNA)
     (late,) = (m for m in matches if values(m, "SeriesInstanceUID") == [("1.3",)])
     assert values(late, "PatientID") == [(shown,)]
+
+
+@pytest.mark.parametrize(
+    ("listed", "fetched", "shown"), [("4711", (), "4711"), ("7", (), "7"), ("7", ("1.1",), "4711")]
+)
+def test_a_third_clinic_lists_all_series_with_one_patient(listed, fetched, shown):
+    def series(number, *uids):
+        patient = record(PatientID=number, PatientName="Muster^Anna", PatientBirthDate="19700214")
+        keys = (record(StudyInstanceUID="1.2", SeriesInstanceUID=uid) for uid in uids)
+        return tuple(Row(each | patient, (state("1.2", *CT),)) for each in keys)
+
+    rows = {
+        ANNA: series("4711", "1.0", "1.1", "1.2"),
+        BERT: series("7", "1.0", "1.1", "1.3"),
+        CARL: series("4711", *fetched),
+    }
+    matches = merge(Level.SERIES, rows, {}, None, CARL, lambda _: listed)
+    assert [values(match, "PatientID") for match in matches] == [[(shown,)]] * 4

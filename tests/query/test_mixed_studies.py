@@ -5,6 +5,7 @@ import pytest
 from meshpacs.query.mixed_studies import (
     Decision,
     SelectedPatient,
+    are_one_patient,
     is_mixed,
     patient_of,
     patients_in_rows,
@@ -91,6 +92,19 @@ def test_a_name_that_fits_two_people_is_sent_with_neither():
     for each in everybody:
         assert [e for e in everybody if SelectedPatient({each}).has(e, everybody)] == [each]
     assert SelectedPatient({ANNA}).has(BABY, ())
+
+
+@pytest.mark.parametrize(
+    ("other", "is_one"),
+    [
+        (patient("Muster^Anna", "8"), True),
+        (patient("Klee^Anna", "8"), True),
+        (patient("Klee^Anna", "8", "19710214"), False),
+        (patient("Muster^Ida", "8"), False),
+    ],
+)
+def test_two_owners_may_name_one_person_before_and_after_a_marriage(other, is_one):
+    assert are_one_patient(ANNA, other) is is_one
 
 
 def test_a_row_carries_the_patients_of_its_study():

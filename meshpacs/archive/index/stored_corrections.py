@@ -6,7 +6,7 @@ of another patient that is added to the study is never shown under the wrong nam
 
 The files stay as they were received, so a correction can be withdrawn.
 
-An owner of a co-owned study applies one more rule after these, `OwnPatient`. It is never signed.
+A co-owned study gets one more rule after these, `OwnPatient`. It is never signed.
 """
 
 import re
@@ -33,8 +33,7 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.byte_stream import FileWindow, memory_reader
 from meshpacs.dataset.header_scanner import HeaderScanner
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
-from meshpacs.query.mixed_studies import is_mixed, patient_of
-from meshpacs.query.same_person import Demographics
+from meshpacs.query.mixed_studies import are_one_patient, is_mixed, patient_of
 from meshpacs.transcoding import corrections
 from meshpacs.transcoding.relabelling import ISSUER_QUALIFIERS, Label, relabelled
 from meshpacs.transcoding.value_digest import value_digests
@@ -137,10 +136,10 @@ class Rule(Frozen):
 
 
 class OwnPatient(Rule):
-    """Gives this clinic's patient to the other instances of that person in a co-owned study.
+    """Gives the shown version's patient to the other instances of that person in a co-owned study.
 
     It compares people and not values, because a retrieval sends a co-owner's instances while they
-    arrive. `old` is the packed identities in this clinic's own files, which stay as they are.
+    arrive. `old` is the packed identities in that version's files, which stay as they are.
     """
 
     def replaces(self, received: Record, shown: Record) -> bool:
@@ -153,9 +152,7 @@ class OwnPatient(Rule):
             return False
         if all(shown.get(tag, ()) == self.values.get(tag, ()) for tag in _ID_TAGS):
             return False
-        return any(
-            not _are_strangers(patient_of(shown), patient_of(r)) for r in (self.values, *own)
-        )
+        return any(_are_one_patient(patient_of(shown), patient_of(r)) for r in (self.values, *own))
 
 
 Correction = tuple[Rule, ...]
@@ -279,7 +276,10 @@ def _text_values(record: Record) -> bytes:
 
 def corrected_header(con: sqlite3.Connection, header: Header) -> Header:
     """The header of an instance as the index has it."""
-    correction = applied_correction(con, header.study_uid)
+    return with_correction(header, applied_correction(con, header.study_uid))
+
+
+def with_correction(header: Header, correction: Correction) -> Header:
     rule = find_rule(correction, header.record)
     return header if rule is None else header_of({**header.record, **rule.values})
 
@@ -362,6 +362,4 @@ def _identities(packed: bytes) -> tuple[Record, ...]:
     return tuple(_identity(unpack(record)) for record in msgpack.unpackb(packed))
 
 
-@lru_cache(maxsize=256)
-def _are_strangers(one: Demographics, other: Demographics) -> bool:
-    return is_mixed((one, other))
+_are_one_patient = lru_cache(maxsize=256)(are_one_patient)

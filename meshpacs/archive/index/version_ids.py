@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from meshpacs.archive.index.conditions import key_texts
 from meshpacs.archive.index.instance_header import header_of, unpack
-from meshpacs.archive.index.stored_corrections import corrected_header
+from meshpacs.archive.index.stored_corrections import stored_correction, with_correction
 from meshpacs.archive.index.study_ids import VERSION_ID, VERSION_ID_BYTES
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import replace
@@ -82,7 +82,9 @@ def matching_versions(
     for study, packed, version, root, is_undecided in rows:
         if matches(record := unpack(packed)):
             continue
-        header = corrected_header(con, header_of(unpack(version)))
+        header = header_of(unpack(version))
+        # Without `OwnPatient`, which would give it the ID of the active version.
+        header = with_correction(header, stored_correction(con, header.study_uid))
         # A device may have used the instance's UID in another study.
         is_of_study = header.study_uid == stripped_text(record, STUDY_INSTANCE_UID)
         patients = patient_of(record), patient_of(header.record)

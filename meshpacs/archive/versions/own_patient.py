@@ -1,9 +1,9 @@
-"""At an owner, all of a co-owned study has that owner's patient, in any order of arrival.
+"""All of a co-owned study has the patient of one owner's version, in any order of arrival.
 
-This clinic's version of an instance is the active one. The instances that only a co-owner has get
-our patient by the rule `OwnPatient`. Its table stores records of own files, and not the patient, so
-that the rule follows a correction in the same transaction. The node derives the table from the
-manifests, also after a restore or a rebuild.
+An owner shows its own version, and any other clinic the one that it has fetched first. The
+instances that only a co-owner has get that version's patient by the rule `OwnPatient`. Its table
+stores records of files, and not the patient, so that the rule follows a correction in the same
+transaction. The node derives the table from the manifests, also after a restore or a rebuild.
 """
 
 import json
@@ -30,7 +30,6 @@ from meshpacs.archive.index.stored_corrections import (
 from meshpacs.archive.index.writer import add_to_series, choose_study_attributes
 from meshpacs.archive.versions.comparison import (
     Conflict,
-    are_one_patient,
     implied_issuer,
     read_version,
 )
@@ -46,6 +45,7 @@ from meshpacs.dataset.attributes import (
     Record,
     stripped_text,
 )
+from meshpacs.query.mixed_studies import are_one_patient, patient_of
 from meshpacs.query.reported_images import NOT_READ
 
 
@@ -106,14 +106,14 @@ def _samples(headers: Iterable[Header]) -> bytes:
 def studies_to_relabel(
     con: sqlite3.Connection, origins: Collection[NodeId], among: Iterable[str] | None = None
 ) -> set[str]:
-    """The studies that have or may need an `OwnPatient`, as these origins own only a part."""
+    """The studies that have or may need an `OwnPatient`, as these origins do not own all."""
     chosen = "?1 IS NULL" if among is None else "study_uid IN (SELECT value FROM json_each(?1))"
     has = "EXISTS (SELECT 1 FROM origins WHERE study_uid = t.study_uid AND +origin"
     listed = ", ".join(f"x'{origin.hex()}'" for origin in origins)
     rows = con.execute(
         f"SELECT study_uid FROM own_patients WHERE {chosen}"  # noqa: S608
         f" UNION SELECT study_uid FROM studies t WHERE {chosen}"
-        f" AND (study IN received_studies OR study IN joint_studies AND {has} IN ({listed})))"
+        f" AND (study IN received_studies OR study IN joint_studies)"
         f" AND {has} NOT IN ({listed}))",
         (None if among is None else json.dumps(list(among)),),
     )
@@ -142,11 +142,11 @@ def activate_own_version(storage: Storage, conflict: Conflict) -> bool:
         if not exchange(storage, tx, conflict, replaced):
             return False
         row = conflict.study_uid, _samples([ours]), storage.node, _now_s()
-        tx.con.execute("INSERT OR IGNORE INTO own_patients VALUES (?, ?, x'', ?, ?)", row)
+        tx.con.execute("REPLACE INTO own_patients VALUES (?, ?, x'', ?, ?)", row)
         return True
 
-    is_ours = "SELECT 1 FROM own_patients WHERE study_uid = ?"
-    if not storage.index.fetch_one(is_ours, conflict.study_uid):
+    is_ours = "SELECT 1 FROM own_patients WHERE study_uid = ?1 AND ifnull(origin, ?2) = ?2"
+    if not storage.index.fetch_one(is_ours, conflict.study_uid, storage.node):
         return reindex_study(storage, conflict.study_uid, change)
     # The rest of a CD: reading all files again for each image would take quadratic time.
     return storage.index.write(partial(_exchange_one, storage, conflict, replaced, ours))
@@ -166,7 +166,8 @@ def _is_relabelled(storage: Storage, conflict: Conflict, theirs: Header, ours: H
         stripped_text(record, ISSUER_OF_PATIENT_ID) or implied_issuer(storage, conflict, version)
         for record, version in ((one, conflict.visible), (other, conflict.aside))
     )
-    return (their_issuer != our_issuer or not our_issuer) and are_one_patient(one, other)
+    has_two_issuers = their_issuer != our_issuer or not our_issuer
+    return has_two_issuers and are_one_patient(patient_of(one), patient_of(other))
 
 
 def _exchange_one(
@@ -187,6 +188,12 @@ def _exchange_one(
     tx.con.execute(
         "UPDATE instances SET series = ?, record = ? WHERE sop_uid = ?",
         (add_to_series(tx, header), pack(header.part(Level.IMAGE)), header.sop_uid),
+    )
+    tx.con.execute(  # the row that the image has left must not get this clinic's issuer
+        "DELETE FROM received_studies WHERE study IN (SELECT study FROM studies t"
+        " WHERE study_uid = ? AND NOT EXISTS (SELECT 1 FROM series JOIN instances USING (series)"
+        "  WHERE study = t.study AND own))",
+        (header.study_uid,),
     )
     recount_study(tx, header.study_uid)
     choose_study_attributes(tx, header.study_uid)

@@ -197,7 +197,7 @@ class SubOperations(Component):
         """Warn if a correction has come too late for the instances that were sent."""
         with as_status(self._calling_title):
             for part in (*self._local.values(), *self._further.values()):
-                if part.entries and await part.source.has_newer_correction():
+                if part.entries and await part.source.has_newer_correction(part.entries):
                     self._tally.doubt = CORRECTED
 
     async def _note_mixed_studies(self) -> None:

@@ -324,6 +324,7 @@ class FetchManager:
         return fetch
 
     async def _run(self, fetch: Fetch, previous: Fetch | None) -> None:
+        fetch.fetch_sample = None if fetch.is_copy else self._fetch_sample
         try:
             if previous is not None:
                 with trio.CancelScope(shield=True):  # it ends soon, and still uses the stage
@@ -335,6 +336,11 @@ class FetchManager:
             self._prepared = {
                 key: other for key, other in self._prepared.items() if other is not fetch
             }
+
+    async def _fetch_sample(self, selection: Selection, located: Located) -> None:
+        """Fetch an instance for another fetch, which continues even if that fails."""
+        async with self.fetch(selection, located=located) as following:
+            await following.fetch.ended.wait()
 
     # ------------------------------------------------------------ instances of holders
 

@@ -3,7 +3,8 @@
 Every owner of a study can correct it for the whole mesh, with one exception. A *co-owner* has
 another issuer and the same instances as this clinic, as after the import of a CD. Its corrections
 speak of its own patients, so they do not change the instances that both clinics own. The rest of
-its part gets this clinic's patient, unless it is somebody else's (`versions/own_patient.py`).
+its part gets this clinic's patient, unless it is somebody else's (`versions/own_patient.py`). A
+clinic that is no owner does the same with the patient of the version that it shows.
 """
 
 from collections.abc import Collection, Mapping
@@ -19,7 +20,7 @@ from meshpacs.archive.index.stored_corrections import (
 )
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
-from meshpacs.mesh.fetching.manifest import Manifest, shares
+from meshpacs.mesh.fetching.manifest import Manifest, shares, union
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, SignedNote, origin_of, parts_of
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.ownership.ownership import Ownership
@@ -146,11 +147,13 @@ def use_notes(
 def _use_own_patient(
     archive: Archive, ownership: Ownership, study_uid: str, manifests: Collection[Manifest]
 ) -> bool:
-    """Give all of a study this clinic's patient while it has co-owners."""
-    if manifests and len({ownership.is_ours(manifest.origin) for manifest in manifests}) == 1:
+    """Give all of a co-owned study this clinic's patient, or else that of the shown version."""
+    has_versions = len(manifests) > 1 and bool(union(manifests).conflicts)
+    if not has_versions and len({ownership.is_ours(m.origin) for m in manifests}) == 1:
         return False  # nearly always, so a retrieval reads nothing
     if not (co_owners := ownership.co_owners(study_uid, manifests)):
-        return archive.use_own_patient(study_uid, (), None)
+        shown_origin, shown = ownership.shown_version(study_uid, manifests)
+        return archive.use_own_patient(study_uid, shown, shown_origin)
     origins = ownership.origins(study_uid)
     ours = {origin: origins[origin] for origin in sorted(origins) if ownership.is_ours(origin)}
     common_uids = {uid for uids in co_owners.values() for uid in uids}

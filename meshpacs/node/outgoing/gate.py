@@ -348,10 +348,14 @@ class OpenStudy:
         """The labels that data sets get, of which the first that fits applies."""
         return (*self.labels, *await self.stated_issuers())
 
-    async def has_newer_correction(self) -> bool:
-        """Whether the study's correction has changed since its first use."""
-        used = self._correction
-        return used is not None and used != await self._executor.read(self._read_correction)
+    async def has_newer_correction(self, entries: Sequence[InstanceEntry]) -> bool:
+        """Whether any of these instances has got other values since the correction's first use."""
+        if (used := self._correction) is None:
+            return False
+        present = await self._executor.read(self._read_correction)
+        return used != present and await self._executor.read(
+            self._contents.differ, entries, used, present
+        )
 
     async def leave_out_originals(self) -> None:
         """Omit from data sets the original values that the correction has replaced.

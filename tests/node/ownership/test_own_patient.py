@@ -1,15 +1,18 @@
-"""At an owner, all of a study has that owner's patient."""
+"""All of a co-owned study has one patient: an owner's own, or that of the version shown."""
 
 import io
 
 import pydicom
 import pytest
+from pydicom.filereader import read_dataset
 
 from meshpacs.archive.versions import conflicts
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
     PATIENT_NAME,
+    SERIES_INSTANCE_UID,
     STUDY_INSTANCE_UID,
     Level,
     first_text,
@@ -18,13 +21,16 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.corrections.correction_notes import signed_rules
 from meshpacs.node.outgoing.gate import LocalUser, sending_to
 from meshpacs.query.query import Query
-from tests.mesh.fetching.fetch_nodes import STUDY
+from tests.dicom.scp.retrieving_client import connected, get
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.ownership.test_co_owners import (
     ANNA,
+    BORN,
     CD,
     IMAGES,
     LATE,
     OLGA,
+    can_prove,
     correct,
     exchange,
     listed,
@@ -40,6 +46,8 @@ from tests.waiting import until
 pytestmark = pytest.mark.expensive
 
 ALL_OURS = [("4711", ANNA)] * len(IMAGES)
+OURS = changed(instance(1, series="6"), **BORN)
+MARRIED = "Klee^Anna"
 
 
 @pytest.fixture
@@ -63,6 +71,32 @@ async def sent(node):
     files = (study._contents.file_content(e.root, "", correction)[1] for e in study.entries())
     data_sets = (pydicom.dcmread(io.BytesIO(b"".join(pieces))) for pieces in files)
     return sorted((data.PatientID, str(data.PatientName)) for data in data_sets)
+
+
+async def retrieved(node, *series):
+    """The status of a C-GET, and the Patient ID in each instance."""
+    keys = [(STUDY_INSTANCE_UID, (STUDY,)), *((SERIES_INSTANCE_UID, (uid,)) for uid in series)]
+    async with connected(node.service) as requestor:
+        result = await get(requestor, keys, level=Level.SERIES if series else Level.STUDY)
+    data_sets = (read_dataset(io.BytesIO(data), False, True) for data in result.instances.values())
+    return result.end.status, sorted(data.PatientID for data in data_sets)
+
+
+async def third_clinic(mesh, *owners):
+    east = await mesh.member("East", owners[0], issuer="E")
+    await until(lambda: all(east.context.connections.control(o.context.node) for o in owners))
+    return east
+
+
+async def copy_all(holder, *owners):
+    nodes = [owner.context.node for owner in owners]
+    await holder.service.fetcher.copy(STUDY, nodes, holder.context.connections.bulk)
+
+
+async def found_here(node, number):
+    """The issuer of each study that this node's archive has under a Patient ID."""
+    result = await node.find(Query(Level.STUDY, ((PATIENT_ID, (number,)),)), local_only=True)
+    return [first_text(match.record, ISSUER_OF_PATIENT_ID) for match in result.matches]
 
 
 async def found(node, number, level=Level.STUDY):
@@ -171,6 +205,95 @@ async def test_a_third_clinic_retrieves_the_version_that_it_has_found(mesh, numb
     assert (await listed(east))[0] == number
     await exchange(east)
     assert version(east) == version(south if number == "7" else west)
+
+
+@pytest.mark.parametrize("name", [ANNA, MARRIED])
+@pytest.mark.parametrize(("number", "issuer"), [("7", "S"), ("4711", "W")])
+async def test_a_third_clinic_retrieves_all_with_the_listed_patient(mesh, number, issuer, name):
+    cd = [changed(file, PatientName=name) for file in (*CD[:3], changed(OURS, PatientID="4711"))]
+    east = await third_clinic(mesh, *await two_owners(mesh, cd))
+    assert await found(east, number) == 1
+    for _ in range(2):
+        assert await listed(east) == (number, issuer)
+        assert await retrieved(east) == (0, [number] * 9)
+    assert await found_here(east, number) == [issuer]
+
+
+async def test_a_late_series_alone_has_the_listed_patient_at_a_third_clinic(mesh):
+    south, west = await two_owners(mesh, CD)
+    await store(south, "CT1", LATE)
+    east = await third_clinic(mesh, south, west)
+    assert await found(east, "4711")
+    late = pydicom.dcmread(io.BytesIO(LATE)).SeriesInstanceUID
+    assert await retrieved(east, late) == (0, ["4711"])
+    assert await retrieved(east) == (0, ["4711"] * 9)
+
+
+async def holder_of_a_partial_cd(mesh):
+    """A third clinic that shows the CD's version, and has a copy for both owners."""
+    south, west = await two_owners(mesh, CD[:3])
+    east = await third_clinic(mesh, south, west)
+    await copy_all(east, west)
+    await copy_all(east, south, west)
+    return south, west, east
+
+
+async def test_a_holder_shows_one_patient_and_keeps_and_finds_both_versions(mesh):
+    south, west, east = await holder_of_a_partial_cd(mesh)
+    assert (await listed(east), await retrieved(east)) == (("4711", "W"), (0, ["4711"] * 8))
+    assert can_prove(east, (*version(south), *version(west)))
+    assert (await found_here(east, "7"), await found_here(east, "4711")) == (["S"], ["W"])
+    assert await retrieved(south) == (0, ["7"] * 8)
+    await store(south, "CT1", changed(LATE, PatientID="8", PatientName=OLGA))
+    assert await retrieved(east) == (0xB000, [*["4711"] * 8, "8"])
+    assert await found_here(east, "8") == ["S"]
+
+
+async def test_a_holder_follows_the_correction_and_erasure_of_the_version_that_it_shows(mesh):
+    south, west, east = await holder_of_a_partial_cd(mesh)
+    await correct(west, {PATIENT_ID: "4712"}, south, east)
+    assert await sent(east) == [("4712", ANNA)] * 8
+    await west.service.erasures.erase(STUDY, "wrong-patient", confirmed=True)
+    await until(lambda: shown(east, PATIENT_ID) == {"7"})
+    assert await retrieved(east) == (0, ["7"] * 8)
+
+
+async def test_a_holder_that_imports_the_cd_too_shows_its_own_patient(mesh):
+    *_, east = await holder_of_a_partial_cd(mesh)
+    await store(east, "IMPORTER", *(changed(file, PatientID="55") for file in IMAGES[2:5]))
+    assert (await sent(east), await listed(east)) == ([("55", ANNA)] * 8, ("55", "E"))
+
+
+@pytest.mark.parametrize("part", [CD, CD[:3]], ids=["whole", "part"])
+async def test_the_first_retrieval_after_an_import_does_not_warn(mesh, part):
+    south, west = await two_owners(mesh, part)
+    assert await retrieved(west) == (0, ["4711"] * 8)
+    assert await retrieved(south) == (0, ["7"] * 8)
+
+
+@pytest.mark.parametrize("order", ["cd", "copy"])
+async def test_a_cd_with_her_married_name_gives_the_rest_our_patient(mesh, order):
+    cd = [changed(file, PatientName=MARRIED) for file in CD[:3]]
+    if order == "cd":
+        _, west = await two_owners(mesh, cd)
+    else:
+        _, west = await with_copy(mesh)
+        await west.take_in(mesh.folder / "cd", {str(at): file for at, file in enumerate(cd)})
+    assert await retrieved(west) == (0, ["4711"] * 8)
+    assert (await sent(west), await listed(west)) == ([("4711", MARRIED)] * 8, ("4711", "W"))
+
+
+async def test_a_co_owners_patient_id_never_gets_our_issuer(mesh):
+    _, west = await with_copy(mesh)
+    # Our own images name two people, so the rest cannot get our patient.
+    stranger = changed(OURS, PatientID="9", PatientName=OLGA)
+    await west.take_in(mesh.folder / "first", {"1": CD[0], "2": stranger})
+    await until(lambda: not west.context.archive.applied_correction(STUDY))
+    await west.take_in(mesh.folder / "second", {"1": CD[1]})
+    tags = PATIENT_ID, ISSUER_OF_PATIENT_ID
+    rows = west.context.archive.search(Query(Level.STUDY, (), tags)).rows
+    ids = {tuple(first_text(row.record, tag) for tag in tags) for row in rows}
+    assert ids == {("7", "S"), ("4711", "W"), ("9", "W")}
 
 
 async def test_only_its_owner_finds_a_version_with_the_denied_patient(mesh):
