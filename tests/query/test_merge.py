@@ -626,6 +626,8 @@ def test_a_list_and_a_fetch_prefer_the_same_owners_version(listed, first):
     (match,) = merge(Level.STUDY, rows, {}, None, CARL, lambda _: listed)
     assert match.record[tag("PatientID")] == rows[first][0].record[tag("PatientID")]
     assert holders_in_order(rows, lambda _: listed)[0] == first
+    (other,) = match.versions
+    assert {other[tag("PatientID")], match.record[tag("PatientID")]} == {("7",), ("4711",)}
 
 
 @pytest.mark.parametrize(("name", "shown"), [("Muster^Anna", "4711"), ("Brenz^Olga", "7")])

@@ -16,16 +16,17 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import Record
 from meshpacs.dataset.dates import DAY_US
+from meshpacs.node.core.context import NodeContext
 from meshpacs.node.local_ids.local_matches import LocalMatches, Matched
 from meshpacs.node.local_ids.local_patients import LocalPatients
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import Person, record_of, study_uid_of
+from meshpacs.node.patients.person import Person, patient_in, record_of, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.node.worklist.ordered_studies import OrderedStudies
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query.merge import Match
-from meshpacs.query.mixed_studies import patient_of
+from meshpacs.query.mixed_studies import are_one_patient, patient_of
 from meshpacs.query.order import moment_of
 from meshpacs.query.query import NamedPatient
 from meshpacs.query.same_person import Demographics, Ids, Reason, compare, contradicts
@@ -68,6 +69,7 @@ def _is_somebody_else(patient: StudyPatient, person: Person) -> bool:
 
 
 class LocalLabels(Component):
+    _context: NodeContext
     _patients: Patients
     _local_patients: LocalPatients
     _matches: LocalMatches
@@ -109,7 +111,7 @@ class LocalLabels(Component):
         if namesake := matched.get((person.patient, study_uid_of(match))):
             return await self._of_matching(person.patient, namesake)
         if not person.linked:
-            return None
+            return await self._of_other_version(person)
         if (local := await self._local_patient(person)) is None:
             return None
         if local.number == person.patient.number and await self.is_local(person.patient.patient_id):
@@ -119,6 +121,18 @@ class LocalLabels(Component):
         return Label(
             stored=record_of(person.patient), local=record_of(local), at_s=linked_us // SECOND
         )
+
+    async def _of_other_version(self, person: Person) -> Label | None:
+        """The label for a co-owned study, if staff have confirmed the other owner's patient."""
+        study = person.study
+        if not study.versions or await self.is_local(person.patient.patient_id):
+            return None
+        for values in study.versions:
+            if are_one_patient(patient_of(study.record), patient_of(values)):
+                label = await self.of_match(Match(study.record | values, ()), {})
+                if label and not person.rejects(patient_in(label.local)):
+                    return replace(label, stored=record_of(person.patient))
+        return None
 
     async def _of_matching(self, prior: StudyPatient, person: Person) -> Label | None:
         """The label for a local patient's matching prior, unless somebody else has their ID."""
@@ -140,7 +154,16 @@ class LocalLabels(Component):
         studies = [person.study for person in await people_in(study_uid)]
         matched = await self._matches.among(studies, local_only=local_only)
         labels = [await self.of_match(study, matched) for study in studies]
+        if not (local_only or any(labels)) and await self._may_have_other_version(study_uid):
+            people = await self._patients.people_in(study_uid, everywhere=True)
+            labels = [await self.of_match(person.study, {}) for person in people]
         return [await self._for_files(label) for label in labels if label is not None]
+
+    async def _may_have_other_version(self, study_uid: str) -> bool:
+        """Whether a study that is here has several owners, and this clinic is none of them."""
+        context = self._context
+        origins = await context.executor.read(context.archive.origins_of, study_uid, context.node)
+        return len(origins) > 1 and context.node not in origins
 
     async def _for_files(self, label: Label) -> Label:
         """A label that omits the issuer if the patient's own files do. Searches always show it."""

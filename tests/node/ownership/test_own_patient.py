@@ -17,10 +17,12 @@ from meshpacs.dataset.attributes import (
     Level,
     first_text,
 )
+from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.corrections.correction_notes import signed_rules
 from meshpacs.node.outgoing.gate import LocalUser, sending_to
 from meshpacs.query.query import Query
+from tests.dicom.running_server import FakeAeRegistry
 from tests.dicom.scp.retrieving_client import connected, get
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.ownership.test_co_owners import (
@@ -73,10 +75,10 @@ async def sent(node):
     return sorted((data.PatientID, str(data.PatientName)) for data in data_sets)
 
 
-async def retrieved(node, *series):
+async def retrieved(node, *series, **options):
     """The status of a C-GET, and the Patient ID in each instance."""
     keys = [(STUDY_INSTANCE_UID, (STUDY,)), *((SERIES_INSTANCE_UID, (uid,)) for uid in series)]
-    async with connected(node.service) as requestor:
+    async with connected(node.service, **options) as requestor:
         result = await get(requestor, keys, level=Level.SERIES if series else Level.STUDY)
     data_sets = (read_dataset(io.BytesIO(data), False, True) for data in result.instances.values())
     return result.end.status, sorted(data.PatientID for data in data_sets)
@@ -227,6 +229,25 @@ async def test_a_late_series_alone_has_the_listed_patient_at_a_third_clinic(mesh
     late = pydicom.dcmread(io.BytesIO(LATE)).SeriesInstanceUID
     assert await retrieved(east, late) == (0, ["4711"])
     assert await retrieved(east) == (0, ["4711"] * 9)
+
+
+@pytest.mark.parametrize("part", [CD, CD[:3]], ids=["whole", "part"])
+@pytest.mark.parametrize("is_denied", [False, True])
+async def test_a_match_with_one_owners_patient_labels_the_others_version(mesh, part, is_denied):
+    south, west = await two_owners(mesh, part)
+    east = await third_clinic(mesh, south, west)
+    for node, number, uid in ((east, "55", "1.8"), (west, "4711", "1.9"), (south, "7", "1.10")):
+        uids = {"SeriesInstanceUID": f"{uid}.1", "SOPInstanceUID": f"{uid}.1.1"}
+        file = changed(LATE, PatientID=number, StudyInstanceUID=uid, **uids)
+        await node.take_in(mesh.folder / uid, {"1": file})
+    await east.service.patients.decide("1.8", "1.9", "dora", same=True)
+    if is_denied:
+        await east.service.patients.decide("1.8", "1.10", "dora", same=False)
+    assert await found(east, "7")
+    registry = FakeAeRegistry(RemoteAe("TEST", "*", local_ids=True))
+    for _ in range(2):
+        sent_ids = await retrieved(east, ae_registry=registry)
+        assert sent_ids == (0, ["7" if is_denied else "55"] * 8)
 
 
 async def holder_of_a_partial_cd(mesh):
