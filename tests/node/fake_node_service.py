@@ -624,7 +624,6 @@ class FakeNodeService:
         paths: Sequence[Path],
         *,
         issuer: str = "",
-        is_batch: bool = False,
         reported: Collection[str] = (),
     ) -> AsyncIterator[FakeImporting]:
         self._remember("import", tuple(paths))

@@ -88,7 +88,7 @@ def test_a_person_sees_whose_studies_stay_here_and_who_has_hidden_copies(node):
 def test_the_exit_code_says_that_a_clinic_may_still_have_copies(node, fake):
     for view, words in (
         (replace(VIEW, waiting=("Ost",)), "No answer yet from Ost."),
-        (replace(VIEW, unsupporting=("Alt",)), "to delete their copies: Alt."),
+        (replace(VIEW, unsupporting=("Alt",)), "The version at Alt is too old"),
         (replace(VIEW, other_owners=("Ost",)), "still shown, by Ost. Ask them to restrict"),
         (replace(VIEW, former_owners=("Alt",)), "meshpacs handover OLD --to NEW\n"),
     ):

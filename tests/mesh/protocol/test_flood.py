@@ -169,19 +169,8 @@ def test_a_relay_gets_no_query_and_forwards_none(role: Role) -> None:
     effects = harness.engine.receive(ANNA, harness.ask(DORA, 1), NOW)
     assert only(Ask, sent(effects, CARL))
     assert sent(effects, BERT) == []
-    effects = harness.engine.receive(BERT, harness.ask(DORA, 2, counter=2), NOW)
-    assert sent(effects, CARL) == sent(effects, ANNA) == []
-
-
-def test_a_relay_forwards_without_answering() -> None:
-    members = {**EVERYBODY, ME: Member(ME, "m", Role.RELAY)}
-    harness = Harness((ANNA, BERT), members)
-    effects = harness.engine.receive(ANNA, harness.ask(DORA, 1), NOW)
-    assert not [e for e in effects if isinstance(e, SearchLocal)]
-    token = only(Ask, sent(effects, BERT)).token
-    assert harness.engine.receive(BERT, Closed(token), NOW) == [Send(ANNA, Closed(1))]
-    skewed = harness.ask(DORA, 2, counter=2, sent_at_us=NOW + 27 * 3600 * SECOND)
-    assert sent(harness.engine.receive(ANNA, skewed, NOW)) == [Got(2), Closed(2, (ME,))]
+    with pytest.raises(PeerFault):
+        harness.engine.receive(BERT, harness.ask(DORA, 2, counter=2), NOW)
 
 
 def test_a_token_in_use_is_refused() -> None:

@@ -104,7 +104,9 @@ async def test_unreleased_studies_are_counted_and_their_uids_stay_inside(tmp_pat
 
 
 @pytest.mark.parametrize("answer", NoAnswer)
-async def test_a_member_that_has_not_counted_its_migrations_may_have_some(tmp_path, monkeypatch, answer):
+async def test_a_member_that_has_not_counted_its_migrations_may_have_some(
+    tmp_path, monkeypatch, answer
+):
     async def ask_members(_connections, nodes, *_):
         return dict.fromkeys(nodes, answer)
 

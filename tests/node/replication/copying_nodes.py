@@ -7,6 +7,7 @@ takes less than a second, and nothing depends on how busy the machine is.
 from contextlib import asynccontextmanager
 from math import inf
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import trio
 
@@ -76,7 +77,7 @@ class CopyingNode(FetchNode):
             restricted=tuple,
             still_lost=tuple,
             sign=lambda _: None,
-            verified_by=lambda *_: trio.lowlevel.checkpoint(),
+            verified_by=AsyncMock(side_effect=lambda _member, _study_uid, roots: roots),
         )
 
     def allowed_holders(self):
