@@ -50,7 +50,7 @@ from meshpacs.node.patients.person import (
 from meshpacs.query.delivery import DeliveryOrder
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.mixed_studies import SelectedPatient, is_mixed, patient_of, to_values
-from meshpacs.query.query import NamedPatient, Query, Status
+from meshpacs.query.query import NamedPatient, Query
 from meshpacs.query.same_person import Ids, Reason, compare
 
 STUDIES_IN_QUERY = 64
@@ -195,12 +195,33 @@ async def _studies_of_patient(
         if not found:
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OTHER_ISSUER)
         doubt = OTHER_ISSUER
-    if answer.doubt and not found:
-        raise answer.doubt
+    gap = await association.gap_comment(answer.result.report)
+    if not found:
+        _check_none_exist(answer, gap)
+        if not asked_issuer and await _is_another_clinics_id(association, patient_id):
+            doubt = OTHER_ISSUER
     if answer.doubt and answer.doubt.comment == MAY_BE_LOST:
         doubt = "LOST STUDIES MAY MATCH"
-    doubt = doubt or await association.gap_comment(answer.result.report)
+    doubt = doubt or gap
     return FoundStudies(tuple(patients), patients, doubt, _incomplete(association, answer, found))
+
+
+def _check_none_exist(answer: _Answer, gap: str) -> None:
+    """Raise `RetrievalFailed` unless "nothing found" is true, or its gap is accepted."""
+    if gap:
+        raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, gap)
+    report = answer.result.report
+    is_only_absent = report and not (report.cancelled or report.withholding)
+    if answer.doubt and (answer.doubt.comment == MAY_BE_LOST or not is_only_absent):
+        raise answer.doubt
+
+
+async def _is_another_clinics_id(association: AcceptedAssociation, patient_id: str) -> bool:
+    """Whether a C-FIND lists somebody by this ID, since it means nobody here."""
+    if not association.issuer or association.node_service.is_only_member:
+        return False
+    anywhere = await _find_matches(association, (PATIENT_ID, (patient_id,)), local_only=False)
+    return bool(await _without_strangers(association, anywhere.matches))
 
 
 async def _without_strangers(association: AcceptedAssociation, found: list[Match]) -> list[Match]:
@@ -494,7 +515,7 @@ def _doubt(result: QueryResult, lost: int) -> RetrievalFailed | None:
 
 def _silent_members(result: QueryResult) -> int:
     members = result.report.asked if result.report is not None else ()
-    return sum(member.status not in (Status.ANSWERED, Status.TRUNCATED) for member in members)
+    return sum(member.is_missing for member in members)
 
 
 def _issuer(record: Record) -> str:

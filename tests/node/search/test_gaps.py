@@ -6,6 +6,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, STUDY_INSTANCE_UID, Level
 from meshpacs.dataset.uids import PATIENT_ROOT_GET
 from meshpacs.dicom.ae_registry import RemoteAe
+from meshpacs.dicom.scp.retrieved_studies import OTHER_ISSUER
 from meshpacs.query.order import ACCESSION, STUDY_DATE
 from meshpacs.query.query import Absence, ReaderLimits, Status
 from tests.dicom.running_server import CT, PLAIN, FakeAeRegistry, running_server
@@ -13,6 +14,7 @@ from tests.dicom.scp.retrieving_client import connected, get
 from tests.dicom.scp.test_c_find import find
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import local_mesh, study
+from tests.web.page.sample_patients import ANNA, file
 
 NOBODY = {PATIENT_NAME: ("Quastel*",)}
 FAILURE = 0xC001, "INCOMPLETE 1/2: NO ANSWER FROM Sud"
@@ -68,6 +70,26 @@ async def test_a_retrieval_by_patient_ends_with_a_warning(clinics):
         keys = [(PATIENT_ID, match.record[PATIENT_ID])]
         end = (await get(requestor, keys, level=Level.PATIENT, root=PATIENT_ROOT_GET)).end
     assert (end.completed, end.status, end.comment) == (1, 0xB000, FAILURE[1])
+
+
+async def test_an_empty_retrieval_by_patient_is_true_or_no_success(clinics, tmp_path):
+    north, south = clinics
+
+    async def retrieve(number):
+        pairs = (PATIENT_ROOT_GET, PLAIN), (CT, PLAIN)
+        async with connected(north.service, pairs=pairs, issuer="NORD") as requestor:
+            keys = [(PATIENT_ID, (number,))]
+            end = (await get(requestor, keys, level=Level.PATIENT, root=PATIENT_ROOT_GET)).end
+        return end.status, end.comment
+
+    assert await retrieve("S1") == (0xA702, FAILURE[1])
+    await north.service.gaps.acknowledge()
+    assert await retrieve("S1") == SUCCESS
+    await south.start()
+    await south.take_in(tmp_path / "more", {"2": file("1.2", "S1", ANNA)})
+    await south.find()
+    assert await retrieve("S1") == (0xB000, OTHER_ISSUER)
+    assert await retrieve("S2") == (0, "")
 
 
 async def test_an_acknowledgement_lasts_until_the_clinic_has_answered(clinics):
