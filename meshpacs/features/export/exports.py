@@ -157,7 +157,7 @@ class Exports(Component):
                 async for event in following:
                     if isinstance(event, FetchDone):
                         missing[study_uid] = event.missing_total
-                        unheard |= {event.names[node] for node in event.unheard}
+                        unheard |= {event.names[node] for node in event.may_have_more}
             await self._check_one_patient(study_uid)
         return missing, unheard
 
@@ -174,7 +174,8 @@ class Exports(Component):
         found = await self._patients.studies(person, names_patient=True)
         names = self._context.names()
         asked = () if found.report is None else found.report.asked
-        unheard = {names[member.node] for member in asked if member.status is not Status.ANSWERED}
+        lacking = (m for m in asked if m.status is not Status.ANSWERED and not m.is_covered)
+        unheard = {names[member.node] for member in lacking}
         unheard.update(map(self._context.name_of, found.withholding))
         matches = (person.study, *found.matches)
         return [first_text(match.record, STUDY_INSTANCE_UID) for match in matches], unheard
