@@ -247,14 +247,10 @@ class ReceivedQueries:
                 self._flood.pruning.on_new_query(body, peer)
         effects.insert(0, self._got(peer, ask, body))
 
-        answering = self._member_list.answering
         wave_id = None
         if decision.forward:
-            wave_id, asks = self._flood.open(query_id, ask, body, peer, now, answering=answering)
+            wave_id, asks = self._flood.open(query_id, ask, body, peer, now, answering=True)
             effects += asks
-        if not answering:
-            # This node's role gives no answers, so only its Closed can say that the flood stopped.
-            return effects if decision.forward else [*effects, self._not_reached(peer, ask)]
 
         # A tree carries only receipts. Rows go to a sender that is the origin itself, unless it
         # may have them cached, and to any sender in a flood over all links.

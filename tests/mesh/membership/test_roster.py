@@ -987,3 +987,10 @@ def test_the_reader_lists_follow_the_newest_record_of_their_owner() -> None:
     mesh.record(mesh.anna, "anna", number=3)
     assert mesh.roster.reader_lists == {}
     assert not mesh.roster.members()[mesh.anna.node].limits_readers
+
+
+def test_a_hello_tells_that_a_member_has_become_outdated_or_has_updated() -> None:
+    roster, bert = mesh_of("bert").roster, identity("bert").node
+    for version, is_outdated in (("0.9.0", False), ("0.7.0", True), ("0.10.0", False)):
+        roster.note_version(bert, version)
+        assert roster.members()[bert].outdated is is_outdated
