@@ -48,7 +48,11 @@ def show(study_uid: str, home: Home) -> Output:
         yield _heading(entry)
         text = "A PDF document. Open it on the web page." if entry["is_pdf"] else entry["text"]
         yield from (f"    {line}" for line in text.splitlines())
-    if clinics := ", ".join(document["unheard"]):
+    if document.get("has_replaced_images"):
+        yield labels("reports")["replaced_images"]
+    if document.get("has_late_images"):
+        yield labels("reports")["has_late_images"]
+    if clinics := ", ".join(document.get("unheard", ())):
         warning = "unheard" if document["reports"] else "none_unheard"
         yield labels("reports")[warning].format(clinics=clinics)
     elif not document["reports"]:

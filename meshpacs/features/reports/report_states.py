@@ -105,7 +105,7 @@ class ReportStates(Frozen):
     async def _with_unknown(
         self, states: dict[str, ReportState], matches: Collection[Match], absent: Absent
     ) -> dict[str, ReportState]:
-        doubtful = await self._absent_owners.in_list(matches, absent) - self._drafted - self._signed
+        doubtful = await self._absent_owners.in_list(matches, absent) - self._drafted
         return states | dict.fromkeys(doubtful & states.keys(), ReportState.UNKNOWN)
 
     async def _from_elsewhere(self, matches: Iterable[Match]) -> list[str]:

@@ -28,7 +28,7 @@ from meshpacs.features.reports.documents import (
     report_text,
     unknown_key_image,
 )
-from meshpacs.features.reports.included import by_uid
+from meshpacs.features.reports.included import IncludedReports, by_uid, included_reports
 from meshpacs.features.reports.marks import KeyViews
 from meshpacs.features.reports.measurements import Measurements
 from meshpacs.features.reports.needs import ReportNeeds
@@ -107,6 +107,11 @@ class Reports(Component):
     async def stored(self, study_uid: str) -> list[ReportView]:
         """A study's reports in this archive, the oldest first. Nothing is audited."""
         return await self._archived.of_study(study_uid)
+
+    async def included_here(self, study_uid: str) -> IncludedReports:
+        """Like `stored`, with what has become of their images."""
+        study = await self._gate.open(LocalUser(upkeep=True), study_uid, None)
+        return await self._context.executor.read(lambda: included_reports(study, study.entries()))
 
     async def of_study(self, study_uid: str) -> StudyReports:
         """A study's reports at the clinics that answer, and then the undelivered ones.

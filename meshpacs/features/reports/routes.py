@@ -1,5 +1,6 @@
 """The admin API's routes for reports. Signing needs a user, so `web/` has that route."""
 
+from meshpacs.features.reports.included import IncludedReports
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.core.routes import Routes
 
@@ -8,9 +9,18 @@ ROUTES = Routes()
 
 @ROUTES.add("POST /v1/reports")
 async def _reports(reports: Reports, *, study_uid: str) -> object:
-    """`unheard` names the clinics that have not answered, and may have later reports."""
+    """`unheard` names the clinics that have not answered, and may have later reports.
+    `has_late_images` and `has_replaced_images` say that images have arrived, or that key images
+    were replaced, after the reports. They go by the images in this archive.
+    """
     found = await reports.of_study(study_uid)
-    return {"reports": found.reports, "unheard": found.unheard}
+    included = await reports.included_here(study_uid) if found.reports else IncludedReports()
+    return {
+        "reports": found.reports,
+        "unheard": found.unheard,
+        "has_late_images": included.has_late_images,
+        "has_replaced_images": bool(included.with_replaced_images),
+    }
 
 
 @ROUTES.add("GET /v1/reports/open")

@@ -76,7 +76,11 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
             "Have the modality read the worklist again before that examination.",
             entries=", ".join(view.entries_detached),
         )
-    yield from forwarding_findings(view.forwarded_to)
+    yield from naming(
+        "Already forwarded to {names}. A rule sends a study of the last 30 days again. Check that "
+        "the corrected patient has arrived there.",
+        view.forwarded_to,
+    )
     if view.results_withdrawn:
         yield RESULTS_WITHDRAWN
     elif view.has_results and view.studies:
