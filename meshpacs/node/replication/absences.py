@@ -227,21 +227,24 @@ class Absences(Component):
                 return Absence(what, covered=True, percent=0)
             what = phrase("Emergency access cannot reach {name}'s restricted studies.", name=name)
             return Absence(what, until_us=back_s * SECOND)
-        if member.outdated:
-            return Absence(
-                phrase("{name} runs a version that is too old for this node.", name=name)
-            )
         back = ""
         if back_s:
             back = phrase("{name} is expected back by {time}.", name=name, time=self._time(back_s))
+        sentences = []
+        if member.outdated:
+            sentences.append(
+                phrase("{name} runs a version that is too old for this node.", name=name)
+            )
         if coverage is None:
-            return Absence(back, until_us=back_s * SECOND) if back else None
+            what = joined(*sentences, back)
+            return Absence(what, until_us=back_s * SECOND) if what else None
         percent = _percent(coverage.unreached / max(1, coverage.studies))
         until_s = self._reachable_s(node, coverage)
         since_us = min(coverage.since_s, LATEST_S) * SECOND
 
         # Each kind of gap adds its sentence.
-        sentences = [self._out_of_reach(name, percent, until_s)] if percent else []
+        if percent:
+            sentences.append(self._out_of_reach(name, percent, until_s))
         if coverage.doubtful:
             sentences.append(
                 phrase(

@@ -161,9 +161,9 @@ class RestrictionReports(Component):
         owners = (*showing, *view.restricting_owners)
         hidden = []
         waiting = []
-        unsupporting = set(self._names(self._context.outdated_archives()))
+        unsupporting = set[str]()
         for name, found in sorted(states.items()):
-            if name in unsupporting or ReceiptState.UNSUPPORTED in found:
+            if ReceiptState.UNSUPPORTED in found:
                 unsupporting.add(name)
             elif found & {ReceiptState.OPEN, ReceiptState.POSTPONED}:
                 waiting.append(name)

@@ -107,7 +107,12 @@ class Restrictions(Objections):
             if issuer
             and self.resolver.with_issuer(patient_id, origin) == replace(stored, issuer=issuer)
         }
-        return replace(view, foreign_owners=tuple(sorted(foreign.union(view.foreign_owners))))
+        outdated = map(self._context.name_of, self._context.outdated_archives())
+        return replace(
+            view,
+            foreign_owners=tuple(sorted(foreign.union(view.foreign_owners))),
+            unsupporting=tuple(sorted({*view.unsupporting, *outdated})),
+        )
 
     async def lift(self, patient_id: str) -> RestrictionView:
         """Let other clinics find and keep a patient's studies again.

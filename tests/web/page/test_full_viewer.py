@@ -45,7 +45,7 @@ async def test_its_own_study_list_is_off_and_leads_to_ours(tmp_path):
     person = browser(tmp_path)
     await person.sign_in()
     for path in ("/viewer", "/viewer/"):
-        assert (await person.get(path)).headers["location"] == "/studies"
+        assert (await person.get(path)).headers["refresh"] == "0; url=/studies"
     assert b"showStudyList: false" in (await person.get("/app-config.js")).body
 
 

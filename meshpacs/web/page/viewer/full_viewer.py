@@ -95,8 +95,6 @@ class FullViewer(Views):
 
         The address of its study list, which is turned off, leads to the view "Studies".
         """
-        if not request.path_params.get("path"):
-            return redirect(request, "/studies")
         file = self._writer.viewer_files.find("index.html")
         if file is None:
             raise LocalFault(
@@ -108,6 +106,8 @@ class FullViewer(Views):
         digests = [b64encode(sha256(script).digest()).decode() for script in scripts]
         policy = POLICY.format(inline=" ".join(f"'sha256-{digest}'" for digest in digests))
         headers = HEADERS | {"Content-Security-Policy": policy}
+        if not request.path_params.get("path"):
+            headers["Refresh"] = f"0; url={address(request, '/studies')}"
         lock = Markup('<script type="module" src="{}" data-user="{}"></script>').format(
             address(request, f"/static/{static_digest()}/session.js"), caller_of(request).name
         )
