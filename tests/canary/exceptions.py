@@ -77,18 +77,8 @@ MAY_STAY = {
 }
 
 THIRD_PRACTICE_LEARNS = {
-    "the name and birth date of each patient who is named": ("* name named in a query",),
-    "the values of each search, such as a name, Patient ID, birth date or UID": (
-        "* name keys of a query",
-        "* id keys of a query",
-    ),
-    "the UID and sort key of a page's last row": ("control * position in a query",),
     "the search, the user and the reason of an emergency access": (
         "control * message DeclareEmergency",
-    ),
-    "the Patient ID and UIDs of a request for accesses": (
-        "control id message WantAccesses",
-        "control id file access/",
     ),
     "the old and new name, Patient ID and birth date of a corrected or merged study": (
         "corrected * note correct",
@@ -103,13 +93,6 @@ THIRD_PRACTICE_LEARNS = {
 
 These lines have no clinic.
 """
-
-STRANGER_LEARNS = {
-    what: patterns
-    for what, patterns in THIRD_PRACTICE_LEARNS.items()
-    if all(" note " in each or each.endswith("DeclareEmergency") for each in patterns)
-}
-"""What it still learns from practices with `readers.hide_patients`: notes and emergency access."""
 
 NOT_PLANTED = {
     "It only leads to the viewer, and needs a request that has not been answered yet.": (

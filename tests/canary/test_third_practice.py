@@ -5,12 +5,10 @@ signed notes that it can open with the UIDs of the studies.
 """
 
 import json
-import re
 import sqlite3
 import sys
 from contextlib import closing
 from functools import cached_property
-from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
@@ -28,7 +26,7 @@ from meshpacs.query.query import NamedPatient
 from testbed.nodes import ending
 from tests.canary import patients, places, recording_node
 from tests.canary.clinics import Clinic, two_clinics, wait_until
-from tests.canary.exceptions import STRANGER_LEARNS, THIRD_PRACTICE_LEARNS
+from tests.canary.exceptions import STRANGER_LEARNS
 from tests.canary.patients import CONTROL, CORRECTED, MERGED, RESTRICTED, Patient
 from tests.canary.test_canary import is_listed
 from tests.features.research.collections.lab import ct
@@ -39,7 +37,7 @@ UNSOUGHT = Patient("unsought", 7)
 PATIENTS = CONTROL, CORRECTED, MERGED, RESTRICTED, UNSOUGHT
 
 HIDING_PLACES = {"message SeekPatients", "message NameBoxes", "hidden part of a query", "envelope"}
-"""What a stranger receives only from a practice with `readers.hide_patients`."""
+"""What a stranger receives only from a practice that hides its patients from it."""
 
 
 class RecordingClinic(Clinic):
@@ -162,7 +160,7 @@ def health_states(clinic):
     return [each["state"] for each in clinic.get("/v1/health/all")["clinics"][1:]]
 
 
-def work_beside_west(tmp_path, *settings):
+def work_beside_west(tmp_path):
     """Let North and South treat the patients; return North and West, which have stopped."""
     west = RecordingClinic("West", tmp_path / "West", log_file=tmp_path / "West.log")
     with two_clinics(tmp_path) as (north, south, receiver), ending([west]):
@@ -171,7 +169,7 @@ def work_beside_west(tmp_path, *settings):
         north.say("config", "set", "health.share=West")
         for clinic, holder in ((north, south), (south, north), (west, north)):
             lists = "readers.browse=[]", f"copies.members={holder.name}"
-            clinic.say("config", "set", *lists, *settings)
+            clinic.say("config", "set", *lists)
             clinic.post("/v1/config/reload")
         wait_until(lambda: str(west.get("/v1/peers")).count("'linked'") == 2)
         treat_and_decide(north, south)
@@ -195,27 +193,11 @@ def assert_only_and_all(found, exceptions):
 @pytest.mark.timeout(600)
 def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
     north, west = work_beside_west(tmp_path)
-    found = finds([*places.files(west), *west.decrypted(), *west.notes()])
+    contents = [*places.files(west), *west.decrypted(), *west.notes()]
+    assert {place for place, _ in contents} >= HIDING_PLACES
+    assert not any(data for place, data in contents if place == "envelope")
     reports = {decode(data) for place, data in west.decrypted() if place == "message HealthReport"}
     assert any(each.health and each.health.problems for each in reports)
     assert {each for each in reports if not each.is_shared} == {HealthReport(is_shared=False)}
     assert "control digest file grants.sqlite" in finds(places.files(north))
-    assert_only_and_all(found, THIRD_PRACTICE_LEARNS)
-    assert HIDING_PLACES.isdisjoint(place for place, _ in west.decrypted())
-
-
-@pytest.mark.slow
-@pytest.mark.live
-@pytest.mark.timeout(600)
-def test_a_stranger_learns_no_patient_from_hidden_searches(tmp_path):
-    _, west = work_beside_west(tmp_path, "readers.hide_patients=true")
-    contents = [*places.files(west), *west.decrypted(), *west.notes()]
-    assert {place for place, _ in contents} >= HIDING_PLACES
-    assert not any(data for place, data in contents if place == "envelope")
     assert_only_and_all(finds(contents) | finds(contents, birth_date), STRANGER_LEARNS)
-
-
-def test_the_manual_lists_exactly_the_exceptions():
-    manual = (Path(__file__).parents[2] / "docs/security.md").read_text(encoding="utf-8")
-    table = manual.partition("| every member learns |")[2].partition("\n\n")[0]
-    assert re.findall(r"^\| (.*?) \|", table, re.MULTILINE) == [*THIRD_PRACTICE_LEARNS]

@@ -80,7 +80,7 @@ NO_ACCESSES = {
     "unsupported": "cannot answer this, because it runs an older version.",
     "no answer": "did not answer.",
     "not asked": (
-        "was not asked: readers.hide_patients keeps the Patient ID from it, and no study of this "
+        "was not asked: it is not told the Patient IDs of this clinic, and no study of this "
         "patient is known. If you know a study's UID, use --study."
     ),
 }

@@ -52,15 +52,6 @@ separate_option = click.option(
     "Default: as the invite says; for `init`, one organisation.",
 )
 
-hide_option = click.option(
-    "--hide-patients/--no-hide-patients",
-    "readers_hide_patients",
-    default=None,
-    help="Whether clinics that neither keep this one's copies nor may browse get the name in a "
-    "search only if they have that patient. It guards against reading along, and is not "
-    "anonymity: `meshpacs help security`. Default: no.",
-)
-
 
 def copies_options(command: Command) -> Command:
     """Add the options for copies of studies at several clinics."""
@@ -89,7 +80,6 @@ def copies_options(command: Command) -> Command:
 @click.option("--mesh-name", help="The name of the new mesh. Default: the clinic's name.")
 @issuer_option
 @separate_option
-@hide_option
 @copies_options
 @click.option(
     "--recovery-key-to",
@@ -144,7 +134,6 @@ def init(
     yield from _browsing_lines(home)
     yield from _copies_lines(home)
     yield from _holder_lines(home)
-    yield from _hiding_lines(home)
     yield from _page_lines(home)
     yield f"Next: `{home.start_command}` starts the node. Then, in another window,"
     yield "`meshpacs invite` makes an invite for one other clinic."
@@ -155,7 +144,6 @@ def init(
 @name_option
 @issuer_option
 @separate_option
-@hide_option
 @copies_options
 @click.option(
     "--holders",
@@ -233,7 +221,6 @@ def join(
         yield from _browsing_lines(home)
         yield from _copies_lines(home)
         yield from _holder_lines(home)
-        yield from _hiding_lines(home)
         yield from _page_lines(home)
     elif node.role is Role.RESEARCHER:
         yield "As a researcher it finds no patients. It counts cohorts, and asks clinics for"
@@ -406,28 +393,6 @@ def _holder_lines(home: Home) -> Lines:
     elif config.copies_least > 1 and ALL_MEMBERS not in config.copies_members:
         chosen = ", ".join(sorted(names.get(member, member) for member in config.copies_members))
         yield f"Copies go only to: {chosen}." if chosen else "copies.members allows no clinic."
-
-
-def _hiding_lines(home: Home) -> Lines:
-    """Say what `readers.hide_patients` does, or why it does nothing yet, and its limits."""
-    from meshpacs.node.core.config_file import load_config
-
-    config = load_config(home.config)
-    if not config.readers_hide_patients:
-        return
-    lists = {"copies.members": config.copies_members, "readers.browse": config.readers_browse}
-    if for_all := [key for key, entries in lists.items() if "*" in entries]:
-        told = f'Nothing is hidden until you replace "*" in {" and ".join(for_all)}. Then a clinic '
-    else:
-        told = "Patients are hidden: a clinic "
-    told += (
-        "that neither keeps your copies nor may browse gets the name in a search only if it has "
-        "that patient. This guards against reading along, not against a member that sets out to "
-        "identify your patients. All members still get corrections, the Patient ID of a "
-        "restriction or opt-out, emergency access and research counts."
-    )
-    yield click.wrap_text(told, 78)
-    yield "It is not anonymity, and replaces no contract: `meshpacs help security`."
 
 
 @node_command()

@@ -1,6 +1,6 @@
 """Searches that tell another practice a patient's name only if it has her (PROTOCOL 5.15).
 
 `name_exchange.py` is the cryptography, and `hidden_queries.py` takes the patient out of a query.
-Neither does I/O. `introductions.py` and `hiding.py` are the asking side, which needs the setting
-`readers.hide_patients`. `answering.py` is the other side, which every node runs.
+Neither does I/O. `introductions.py` and `hiding.py` are the asking side, for a clinic that has
+strangers. `answering.py` is the other side, which every node runs.
 """

@@ -341,7 +341,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         default="images",
         help="`orders` has practice software; `pairs` has 192 histories of two decisions, and "
         "`additions` 120 of a result in another clinic's study; "
-        "in `routers` no clinic can be dialled; in `hiding` all have `readers.hide_patients`",
+        "in `routers` no clinic can be dialled; in `hiding` all are separate practices",
     )
     parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")

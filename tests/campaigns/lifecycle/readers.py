@@ -36,9 +36,6 @@ async def hide_patients(world: World, owner: Clinic, other: str) -> None:
     """Nobody may browse, and one clinic holds the copies. So all others are strangers."""
     await allow_only(world, owner, other)
     await limit_browsing(world, owner, owner.name)
-    result = await owner.command("config", "set", "readers.hide_patients=true")
-    world.require(Rule.OWNER_DECIDES, not result.refused, f"{owner}: {result.document}")
-    await owner.api("/v1/config/reload", {})
 
 
 @step(1)

@@ -13,7 +13,6 @@ import pydicom
 import pytest
 import trio
 
-from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from testbed.nodes import NodeProcess, ending, free_ports
@@ -194,21 +193,3 @@ def test_an_import_under_a_members_name_names_its_issuer(tmp_path):
     with up(south):
         assert "use --issuer N-1." in meshpacs(south, "import", str(CT), "--issuer", "North").err
     assert "The member" not in meshpacs(south, "import", str(CT), "--issuer", "N-1").err
-
-
-@pytest.mark.live
-@pytest.mark.expensive
-def test_patients_are_hidden_only_by_their_own_flag_which_states_the_limits(tmp_path):
-    north, south, west = (tmp_path / name for name in ("north", "south", "west"))
-    assert "anonymity" not in meshpacs(west, *INIT, "--separate-practices").out
-    assert not load_config(Home(west).config).readers_hide_patients
-
-    founded = meshpacs(north, *INIT, "--separate-practices", "--hide-patients")
-    assert 'Nothing is hidden until you replace "*" in copies.members.' in founded.out
-    with up(north):
-        invite = meshpacs(north, "invite", "--local", "--json").json["text"]
-        options = ("--name", "South", "--holders", "North", "--hide-patients", *ANYWHERE)
-        joined = meshpacs(south, "join", invite, *options)
-    assert "Patients are hidden" in joined.out
-    assert "It is not anonymity" in joined.out
-    assert all(load_config(Home(home).config).readers_hide_patients for home in (north, south))

@@ -184,7 +184,6 @@ def test_every_key_of_the_file_takes_effect():
         backup_encrypt=True,
         readers_patients_per_hour=8,
         readers_blocked=("West",),
-        readers_hide_patients=True,
         research_count_for=("Lab",),
         research_count_epsilon=0.2,
         research_count_budget=2.0,

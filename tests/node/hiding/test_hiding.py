@@ -44,7 +44,7 @@ async def clinics(tmp_path, request):
         east = await mesh.member("East", north, issuer="EAST")
         await south.service.change_settings({"readers.browse": (), "copies.members": ()})
         await north.service.change_settings(
-            {"readers.browse": (), "copies.members": ("East",), "readers.hide_patients": True}
+            {"readers.browse": (), "copies.members": ("East",), "copies.least": 2}
         )
         await settle(north, south, east)
         await receive(south, image(), image(OTHER, OTTO, "Quirling-8"))
@@ -324,9 +324,7 @@ async def test_a_repeated_query_keeps_its_bytes(clinics):
 
 async def test_a_member_becomes_no_partner_by_opening_its_archive(clinics):
     north, south, east = clinics
-    await south.service.change_settings(
-        {"readers.browse": ("North",), "copies.members": ("North",)}
-    )
+    await south.service.change_settings({"readers.browse": ("North",)})
     await settle(north, south, east)
     assert north.context.strangers() == {south.context.node}
 

@@ -1,4 +1,4 @@
-"""Runs each test of this folder twice: as it is, and with `readers.hide_patients` at all three."""
+"""Runs each test of this folder twice: as it is, and with all three hiding their patients."""
 
 import pytest
 

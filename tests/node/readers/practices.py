@@ -61,9 +61,6 @@ class Practices:
 
     async def hide_patients(self):
         """All are strangers to each other, except that West has chosen Nord as its holder."""
-        await self.west.service.change_settings({"copies.members": ("*", "Nord")})
-        for node in self.running:
-            await self.change(node, hide_patients=True)
         for node in (self.nord, self.sued):
             await self.block_nobody(node)
 
@@ -88,12 +85,12 @@ class Practices:
 def strangers_in_spite_of_open_lists(context):
     """`NodeContext.strangers`, except that `"*"` makes nobody a partner.
 
-    Most tests leave a list open, with which the setting would hide nothing. Closing it would change
-    who may read what, so that the results with and without the setting could not be compared.
+    Most tests let all browse at Nord and Sued, which then hide nothing. Closing these lists would
+    change who may read what, so that the results with and without hiding could not be compared.
     """
     config = context.config.config
     partners = (*config.copies_members, *config.readers_browse)
-    others = context.other_archives() if config.readers_hide_patients else ()
+    others = context.other_archives() if config.limits_readers else ()
     return frozenset(
         node
         for node in others
@@ -102,7 +99,7 @@ def strangers_in_spite_of_open_lists(context):
 
 
 def always_hidden_too(test):
-    """Make a test's run with `readers.hide_patients` part of each check; see conftest.py."""
+    """Make a test's run with hidden patients part of each check; see conftest.py."""
     test.is_always_hidden_too = True
     return test
 
@@ -111,7 +108,7 @@ def always_hidden_too(test):
 async def practices(folder, *, hides=False):
     async with local_mesh(folder) as mesh:
         nord = await mesh.founder("Nord", **COPYING, issuer="NORD")
-        west = await mesh.member("West", nord, **COPYING, issuer="WEST")
+        west = await mesh.member("West", nord, **COPYING, issuer="WEST", copies_members=("Nord",))
         sued = await mesh.member("Sued", nord, **COPYING | {"copies_space_gib": 0}, issuer="SUED")
         three = Practices(west, nord, sued)
         if hides:

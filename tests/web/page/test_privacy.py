@@ -173,13 +173,3 @@ async def test_a_stray_series_of_a_held_study_is_moved_or_hidden(browser, tmp_pa
     assert "seven days" not in plan
     await browser.post(f"{path}/erase", form | {"plan": value(plan, "plan")})
     assert len(entries("1.1")) == len(entries("1.3")) == 1
-
-
-async def test_the_form_of_the_readers_hides_patients_and_states_the_limits(browser):
-    for box in ({"readers.hide_patients": "on"}, {}):
-        text(await browser.post("/settings/readers", {"browse": "chosen"} | box), 303)
-        assert browser.node.context.config.config.readers_hide_patients == bool(box)
-        page = text(await browser.get("/settings/readers"))
-        assert ('name="readers.hide_patients" type="checkbox" checked' in page) == bool(box)
-    assert "It is not anonymity" in page
-    assert '/help/security#hidden-patients"' in page

@@ -230,8 +230,6 @@ class ReadersForm(Form):
             f"{key}:{entry}": "on" for key in self.lists for entry in self._entries(config, key)
         }
         ticked["consent"] = config.readers_consent
-        if config.readers_hide_patients:
-            ticked["readers.hide_patients"] = "on"
         return ticked | {"browse": "all" if "*" in config.readers_browse else "chosen"}
 
     def values(self, fields: Fields, _config: Config) -> dict[str, Value]:
@@ -241,7 +239,6 @@ class ReadersForm(Form):
         }
         if fields.get("browse") == "all":
             values["readers.browse"] = ("*",)
-        values["readers.hide_patients"] = "readers.hide_patients" in fields
         if "consent" in fields:
             values["readers.consent"] = fields["consent"]
         return values
