@@ -26,7 +26,7 @@ from meshpacs.query.query import NamedPatient
 from testbed.nodes import ending
 from tests.canary import patients, places, recording_node
 from tests.canary.clinics import Clinic, two_clinics, wait_until
-from tests.canary.exceptions import STRANGER_LEARNS
+from tests.canary.exceptions import THIRD_PRACTICE_LEARNS
 from tests.canary.patients import CONTROL, CORRECTED, MERGED, RESTRICTED, Patient
 from tests.canary.test_canary import is_listed
 from tests.features.research.collections.lab import ct
@@ -200,4 +200,4 @@ def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
     assert any(each.health and each.health.problems for each in reports)
     assert {each for each in reports if not each.is_shared} == {HealthReport(is_shared=False)}
     assert "control digest file grants.sqlite" in finds(places.files(north))
-    assert_only_and_all(finds(contents) | finds(contents, birth_date), STRANGER_LEARNS)
+    assert_only_and_all(finds(contents) | finds(contents, birth_date), THIRD_PRACTICE_LEARNS)

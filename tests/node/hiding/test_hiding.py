@@ -305,6 +305,7 @@ async def test_own_studies_are_found_at_a_stranger_without_their_patient(clinics
     await search(south, *TWIN)
     await south.fetch("1.7")
     await south.fetch("1.8")
+    exchanges.clear()
     query = parse_query(["PatientID=N-2\\Muster-7"], Level.STUDY, limit=limit)
     rows, report = await ask_for_own_studies(north.context, query)
     assert [row.studies[0].study_uid for row in rows[south.context.node]] == ["1.8"]
