@@ -165,6 +165,7 @@ def found_mesh(clinics: Clinics) -> None:
         if node is not founder:  # whose page gets the default port
             node.configure("web.listen", "127.0.0.1:0")
     clinics[HILLSIDE].configure("readers.browse", [])
+    clinics[HILLSIDE].configure("copies.members", NEIGHBOURS[HILLSIDE])
     # Otherwise chance could put the second copy of the rare study within one hop of Harbour.
     clinics[LAKESIDE].configure("copies.members", [OLD_TOWN])
 

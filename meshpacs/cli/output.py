@@ -105,6 +105,11 @@ def ask(question: str, *lines: Printable) -> None:
     click.confirm(safe(question), abort=True, err=True)
 
 
+def can_ask() -> bool:
+    """Whether a user would see a question and can answer it. No script may wait for one."""
+    return sys.stdin.isatty() and sys.stderr.isatty() and not is_for_script()
+
+
 def ask_secret(name: str, *, twice: bool = False, shown: bool = False) -> str:
     """Ask for a secret. A script gives it on standard input, in any encoding of a text file."""
     from meshpacs.common.text_files import encoding_of

@@ -17,7 +17,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.sqlite_library import check_sqlite
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.home import Home
-from meshpacs.upgrades import decisions, indexes, json_files, practice_software, stores
+from meshpacs.upgrades import decisions, indexes, json_files, practice_software, settings, stores
 
 STEPS: tuple[Callable[[Home], None], ...] = (
     indexes.complete_archive_index,
@@ -32,6 +32,7 @@ STEPS: tuple[Callable[[Home], None], ...] = (
     json_files.add_viewer_digest,
     json_files.drop_alerts_without_key,
     json_files.note_time_of_update,
+    settings.convert_settings,
 )
 
 NODE_STEPS: tuple[Callable[[WholeNode], Awaitable[None]], ...] = (

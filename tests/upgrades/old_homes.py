@@ -7,6 +7,7 @@ from pathlib import Path
 
 from meshpacs.common.disk import write_secret
 from meshpacs.node.core.home import Home
+from meshpacs.upgrades.settings import RETIRED_COMMENT
 
 INDEX_OF_0_2_0 = """
 DELETE FROM facts WHERE name = 'format';
@@ -34,6 +35,13 @@ def write_json(path: Path, document: object) -> None:
 
 def mark_as_old(home: Home) -> None:
     home.write_mesh_file(home.facts() | {"format": "2"})
+
+
+def add_hiding_option(home: Home) -> None:
+    """The setting that only 0.9.0 had."""
+    text = home.config.read_text(encoding="utf-8")
+    option = f"[readers]\n{RETIRED_COMMENT}hide_patients = false\n"
+    home.config.write_text(text.replace("[readers]\n", option), encoding="utf-8")
 
 
 def write_former_files(home: Home) -> None:

@@ -51,6 +51,7 @@ def sample(tmp_path_factory):
         run_sql(folder / "index.sqlite", old_homes.INDEX_OF_0_2_0)
     run_sql(home.notes, old_homes.NOTES_OF_0_3_0)
     old_homes.write_former_files(home)
+    old_homes.add_hiding_option(home)
     grant = "INSERT INTO grants VALUES (x'01', 1, 'a', 'named', 5)"
     run_sql(home.grants, f"{grants.SCHEMA} DROP TABLE counts; {grant}")
     deep = '{"00411001": {"vr": "SQ", "Value": [' * 200 + "{}" + "]}}" * 200
@@ -81,6 +82,7 @@ def contents(home):
     found = {
         path.relative_to(home.folder): path.read_bytes() for path in home.folder.rglob("*.json")
     }
+    found["settings"] = home.config.read_bytes()
     for path in home.folder.rglob("*.sqlite"):
         with closing(sqlite3.connect(path)) as con:
             found[path.relative_to(home.folder)] = sorted(con.iterdump())

@@ -1,6 +1,7 @@
 """`meshpacs init` and `meshpacs join`: create a node."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -15,13 +16,14 @@ from meshpacs.cli.options import (
     config_fields,
     if_missing_option,
 )
-from meshpacs.cli.output import Json, Lines, print_lines, warning
+from meshpacs.cli.output import Json, Lines, can_ask, print_lines, warning
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
+    from meshpacs.common.ids import NodeId
     from meshpacs.node.core.init_join import FoundedMesh, JoinedMesh
 
 COMMANDS = {
@@ -150,7 +152,8 @@ def init(
     multiple=True,
     metavar="CLINICS",
     help="The clinics that may keep copies of this one's studies, by name or id. Their "
-    "administrators can read the copies. Default: '*', all members, including future ones.",
+    "administrators can read the copies. Default: all members in one organisation. A separate "
+    "practice is asked on a terminal, and otherwise has none yet.",
 )
 @if_missing_option
 @address_options
@@ -171,7 +174,7 @@ def join(
         meshpacs join 'meshpacs:5VAz…' --name South --mesh-listen 0.0.0.0:7117
 
     At least one clinic of the mesh must be running. The settings are saved in config.toml. A
-    separate practice should choose its --holders.
+    separate practice's studies are copied only to the --holders that it chooses.
 
     If the home already has a node of that mesh, running or stopped, it only learns the present
     members, such as a new relay. That changes no setting, and does not use up the invite.
@@ -210,6 +213,8 @@ def join(
     _warn_of_replaced_values(home, prepared)
     is_tunnelled = node.role is Role.RELAY and uses_own_port(home, invite)
     _warn_of_addresses(home, is_tunnelled=is_tunnelled)
+    if node.role is Role.MEMBER and can_ask():
+        _ask_for_holders(home)
     through = {"node": node.through.hex(), "name": node.through_name}
     yield Answer(_node_json(home, created=True) | {"members": node.members, "through": through})
     yield (
@@ -232,6 +237,42 @@ def join(
     if is_tunnelled:
         yield "Close the SSH tunnel now, because the node needs its port."
     yield f"Next: `{home.start_command}` starts the node."
+
+
+def _ask_for_holders(home: Home) -> None:
+    """Let a new separate practice choose its holders. Without an answer it has none."""
+    from meshpacs.common.errors import MeshError
+    from meshpacs.node.core.config_change import change_settings
+    from meshpacs.node.core.config_file import load_config
+    from meshpacs.node.core.holder_choice import needs_choice, read_holders, refuse_all_holders
+
+    config = load_config(home.config)
+    if not needs_choice(config):
+        return
+    clinics = _other_clinics(home)
+    print_lines(
+        "Which clinics may keep copies of your studies? Their administrators can read them.",
+        f"The other clinics are: {', '.join(clinics.values())}.",
+        err=True,
+    )
+    question = "Their names, or Enter to choose later"
+    with suppress(click.Abort):  # the node has joined, so the command must say so
+        while typed := click.prompt(question, "", show_default=False, err=True).strip():
+            try:
+                holders = read_holders([typed], clinics, config.copies_least)
+                change_settings(home.config, {"copies.members": holders}, refuse_all_holders)
+            except MeshError as error:
+                print_lines(warning(f"{error.what} {error.mend}", "yellow"))
+            else:
+                return
+
+
+def _other_clinics(home: Home) -> dict["NodeId", str]:
+    from meshpacs.node.core.holder_choice import possible_holders
+    from meshpacs.node.core.init_join import read_stored_identity
+
+    stored = read_stored_identity(home)
+    return possible_holders(stored.roster, stored.identity.node)
 
 
 def _update_roster(home: Home, invite: str) -> Output:
@@ -306,7 +347,7 @@ def _node_json(home: Home, *, created: bool) -> Json:
         "mesh_name": facts.get("mesh_name", ""),
         "issuer": config.issuer,
         "separate_practices": is_separate_practice(home),
-        "holders": config.copies_members,
+        "holders": config.holders,
     }
 
 
@@ -323,7 +364,7 @@ def _browsing_lines(home: Home) -> Lines:
         yield (
             "Separate practices: other clinics read only the patients whom they look up."
             if separate
-            else "One organisation: every member may list and read all studies of this clinic."
+            else "One organisation: every member may read all studies and searches of this clinic."
         )
         yield f"To change this, edit [readers] in {home.config}."
     if needs_health_choice(home):
@@ -350,8 +391,8 @@ def _copies_lines(home: Home) -> Lines:
     config = load_config(home.config)
     others = config.copies_least - 1
     most = config.copies_most - 1
-    if "*" not in config.copies_members:
-        most = min(most, len(config.copies_members))
+    if "*" not in config.holders:
+        most = min(most, len(config.holders))
         others = min(others, most)
     if others > 0:
         told = (
@@ -375,23 +416,16 @@ def _copies_lines(home: Home) -> Lines:
 def _holder_lines(home: Home) -> Lines:
     """Name the chosen holders, or tell a separate practice how to choose them."""
     from meshpacs.node.core.config_file import load_config
-    from meshpacs.node.core.holder_choice import ALL_MEMBERS, needs_choice, possible_holders
-    from meshpacs.node.core.init_join import read_stored_identity
+    from meshpacs.node.core.holder_choice import needs_choice
 
     config = load_config(home.config)
-    stored = read_stored_identity(home)
-    clinics = possible_holders(stored.roster, stored.identity.node)
-    names = {node.hex(): name for node, name in clinics.items()}
+    names = {node.hex(): name for node, name in _other_clinics(home).items()}
     if needs_choice(config):
-        yield "Any member may get these copies, and its administrator can read them."
-        if names:
-            yield f"The other clinics are now: {', '.join(names.values())}."
-            yield "Choose the holders before the first study arrives:"
-        else:
-            yield "So invite your holders first, and choose them before you invite others:"
+        yield "No copies are made until you choose holders, whose administrators can read them."
+        yield f"Choose from {', '.join(names.values())}:" if names else "Once they have joined:"
         yield "`meshpacs config set copies.members=NAME,NAME`."
-    elif config.copies_least > 1 and ALL_MEMBERS not in config.copies_members:
-        chosen = ", ".join(sorted(names.get(member, member) for member in config.copies_members))
+    elif config.copies_least > 1 and "*" not in config.holders:
+        chosen = ", ".join(sorted(names.get(member, member) for member in config.holders))
         yield f"Copies go only to: {chosen}." if chosen else "copies.members allows no clinic."
 
 

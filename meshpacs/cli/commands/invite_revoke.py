@@ -64,6 +64,13 @@ def invite(role: str, expires: str, withdraw: str | None, *, local: bool, home: 
     )
     listen = "" if local else " --mesh-listen 0.0.0.0:7117"
     yield warning(f"  meshpacs join 'INVITE' --name NAME{listen}")
+    if role == "member":
+        yield warning(
+            "Separate practices: that clinic will read only the patients whom it looks up."
+            if invitation.get("separate_practices")
+            else "One organisation: that clinic will read all studies and searches of this one. "
+            "If it is a separate practice, first run `meshpacs config set readers.browse=`."
+        )
     hosts = [parse_address(address)[0] for address in invitation["addresses"]]
     if not local and all(map(is_private, hosts)):
         yield warning(

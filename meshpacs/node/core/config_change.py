@@ -78,6 +78,15 @@ def change_settings(
     return tuple(changes)
 
 
+def remove_setting(file: Path, key: str, comment: str) -> None:
+    """Remove the lines of a key, if the file has any, and the `comment` that was written for it."""
+    with disk_faults(file), locked(file):
+        lines = read_text(file).split("\n")
+        if old := next((found for found in _statements(lines) if found.key == key), None):
+            del lines[old.start : old.end]
+            write_durably(file.resolve(), "\n".join(lines).replace(comment, "").encode())
+
+
 def written_policy(text: str, file: str) -> object:
     """The unchecked value of `copies.policy` in a file's text, whose other keys may be wrong.
 

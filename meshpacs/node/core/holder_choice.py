@@ -1,4 +1,4 @@
-"""Turns the holders that a new member has chosen into a value of `copies.members`."""
+"""Says whether a clinic must choose its holders, and turns a choice into `copies.members`."""
 
 from collections.abc import Collection, Iterable, Mapping
 
@@ -7,16 +7,23 @@ from meshpacs.common.ids import NodeId, short
 from meshpacs.common.members import Role, folded_name
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.mesh.membership.roster import Roster
-from meshpacs.node.core.config import Config
+from meshpacs.node.core.config import ALL_MEMBERS, UNCONFIRMED, Config
 from meshpacs.typed.lists import read_list
-
-ALL_MEMBERS = "*"
 
 
 def needs_choice(config: Config) -> bool:
-    """Whether this is a separate practice whose studies may be copied to any member."""
-    is_separate = ALL_MEMBERS not in config.readers_browse
-    return is_separate and config.copies_least > 1 and ALL_MEMBERS in config.copies_members
+    """Whether this is a separate practice that wants copies, and has not chosen their holders."""
+    is_chosen = bool(config.holders) and UNCONFIRMED not in config.copies_members
+    return config.is_separate_practice and config.copies_least > 1 and not is_chosen
+
+
+def refuse_all_holders(config: Config) -> None:
+    """Raise `LocalFault` for a separate practice's attempt to allow all members as holders."""
+    if config.is_separate_practice and ALL_MEMBERS in config.copies_members:
+        raise LocalFault(
+            "The copies of a separate practice cannot go to all members.",
+            "Name the clinics that may keep them.",
+        )
 
 
 def possible_holders(roster: Roster, own: NodeId) -> dict[NodeId, str]:

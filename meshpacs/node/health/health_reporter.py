@@ -102,9 +102,20 @@ class HealthReporter(Component):
         growth = self._arrived_by_week if grows else (0,)
         further = kinds.mark(ProblemKind.DECISIONS, returned_studies(returned))
         further += kinds.mark(ProblemKind.RELAY, limit_problems(status.reached.limits_reached))
+        unchosen = list[Problem]()
         if status.role is Role.MEMBER:
-            further += unchosen_holders(self._context.config.config, copies)
-        view = assess(status, peers, copies, growth, now_us, erasures, further=further, kinds=kinds)
+            unchosen = kinds.mark(ProblemKind.COPIES, unchosen_holders(self._context, copies))
+        view = assess(
+            status,
+            peers,
+            copies,
+            growth,
+            now_us,
+            erasures,
+            further=further + unchosen,
+            kinds=kinds,
+            lacks_holders=bool(unchosen) and not self._context.config.config.holders,
+        )
         archive = status.archive
         only_here = copies.nowhere_else if copies.on else None
         is_measured = archive.disk_free_bytes > 0 or archive.disk is DiskState.FULL
@@ -182,13 +193,22 @@ def assess(
     *,
     further: Sequence[Problem] = (),
     kinds: ProblemKinds | None = None,
+    lacks_holders: bool = False,
 ) -> HealthView:
     """Judge a node. `further` are other problems that concern only a member of a mesh."""
     kinds = kinds or ProblemKinds()
     settled = _is_settled(status, now_us)
     absent = {peer.node for peer in peers if peer.state is PeerState.UNREACHABLE}
     away = {peer.node for peer in peers if peer.away_until_us}
-    of_copies = copy_problems(copies, absent, now_us, alone=not peers, settled=settled, kinds=kinds)
+    of_copies = copy_problems(
+        copies,
+        absent,
+        now_us,
+        alone=not peers,
+        settled=settled,
+        kinds=kinds,
+        lacks_holders=lacks_holders,
+    )
     of_erasures = erasure_problems(
         erasures, status.node, away, now_us, is_founder=status.founder, kinds=kinds
     )

@@ -274,7 +274,7 @@ class Membership:
             role=role,
             expires_s=context.clock.wall_s() + expires_s,
             addresses=addresses[:MAX_ADDRESSES],
-            separate_practices="*" not in context.config.config.readers_browse,
+            separate_practices=context.config.config.is_separate_practice,
         )
         log.info("invite_made", invite=short(invite.public), role=role.value, expires_s=expires_s)
         text = write_invite(invite)
@@ -285,6 +285,7 @@ class Membership:
             expires_us=invite.expires_s * 1_000_000,
             addresses=read_invite(text).addresses,
             changing_address="" if local or self._has_other_way_in() else self._mapped_address,
+            separate_practices=invite.separate_practices,
         )
 
     def _has_other_way_in(self) -> bool:

@@ -35,6 +35,8 @@ class InviteView(Frozen):
     addresses: tuple[str, ...]
     changing_address: str = ""
     """The router's public IP address and port, if the mesh can be reached at no other address."""
+    separate_practices: bool = False
+    """Whether the inviting clinic is a separate practice, as the new one then is by default."""
 
 
 class FounderView(Frozen):

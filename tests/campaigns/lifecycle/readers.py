@@ -1,5 +1,6 @@
 """Steps about browsing, blocked members and grants."""
 
+from meshpacs.node.core.config_file import load_config
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.commands import allow_only, fetch_study, offered_images
 from tests.campaigns.lifecycle.images import PEOPLE
@@ -21,6 +22,8 @@ async def _set(world: World, owner: Clinic, kind: str, value: str) -> None:
 async def limit_browsing(world: World, owner: Clinic, other: str) -> None:
     """Only one other clinic may browse, or none if that is the owner."""
     needs(browser := world.members.get(other))
+    if "*" in load_config(owner.home.config).copies_members:  # a separate practice must name them
+        await owner.configure("members", sorted({each.name for each in world.seen} - {owner.name}))
     await _set(world, owner, "list", "[]" if browser is owner else f'["{browser.node.hex()}"]')
     world.model.decide("list", owner, browser)
 

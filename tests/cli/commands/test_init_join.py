@@ -13,6 +13,7 @@ import pydicom
 import pytest
 import trio
 
+from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from testbed.nodes import NodeProcess, ending, free_ports
@@ -193,3 +194,39 @@ def test_an_import_under_a_members_name_names_its_issuer(tmp_path):
     with up(south):
         assert "use --issuer N-1." in meshpacs(south, "import", str(CT), "--issuer", "North").err
     assert "The member" not in meshpacs(south, "import", str(CT), "--issuer", "N-1").err
+
+
+@pytest.mark.live
+@pytest.mark.expensive
+def test_invite_and_join_say_who_reads_and_only_a_terminal_is_asked_for_holders(tmp_path):
+    north, south, west = (tmp_path / name for name in ("north", "south", "west"))
+    meshpacs(north, *INIT)
+    with up(north):
+        assert "will read all studies and searches" in meshpacs(north, "invite", "--local").err
+        assert "copies.members=" in meshpacs(north, "config", "set", "readers.browse=").out
+        assert meshpacs(north, "config", "set", "copies.members=*").code == 2
+        invited = meshpacs(north, "invite", "--local")
+        assert "will read only the patients whom it looks up" in invited.err
+
+        join = ("join", invited.out.strip(), "--name", "South", *ANYWHERE)
+        assert "cannot go to all members" in meshpacs(south, *join, "--holders", "*").err
+        joined = meshpacs(south, *join)
+        assert "read only the patients whom they look up" in joined.out
+        assert "No copies are made until you choose" in joined.out
+        assert load_config(Home(south).config).copies_members == ()
+
+        invite = meshpacs(north, "invite", "--local").out.strip()
+        keyboard, terminal = os.openpty()
+        os.write(keyboard, b"*\nNort\nnorth\n")
+        command = [Path(sys.executable).with_name("meshpacs"), "--home", west, "join", invite]
+        asked = subprocess.run(
+            [*command, "--name", "West", *ANYWHERE],
+            stdin=terminal,
+            stderr=terminal,
+            stdout=subprocess.PIPE,
+            text=True,
+            check=True,
+        )
+        os.close(keyboard)
+        os.close(terminal)
+    assert "Copies go only to: North." in asked.stdout

@@ -1,12 +1,16 @@
 """A separate practice chooses its holders by name, and is reminded until it has."""
 
 import pytest
+import trio
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.node.core.holder_choice import read_holders
-from tests.node.whole_nodes import local_mesh
+from tests.node.replication.copy_counts import COPYING
+from tests.node.whole_nodes import local_mesh, study
+from tests.waiting import until
 
+UID = "1.2.826.0.1.1"
 A, B, C, D = (NodeId(bytes([each]) * 32) for each in (0xAA, 0xBB, 0xCC, 0xDD))
 CLINICS = {A: "Süd", B: "Meier, Schulz", C: "Hub", D: "hub"}
 
@@ -33,12 +37,55 @@ def test_an_unclear_choice_or_one_without_enough_copies_is_refused(typed, least,
         read_holders([typed], CLINICS, least)
 
 
+async def problems(node):
+    """The problems about copies. A note is none."""
+    return [each for each in (await node.service.health.report()).troubles if "cop" in each.what]
+
+
 @pytest.mark.parametrize(
-    "change", [{}, {"readers_browse": ("*",)}, {"copies_least": 1}, {"copies_members": ("Hub",)}]
+    "change", [{"readers_browse": ("*",)}, {"copies_least": 1}, {"copies_members": ("Sued",)}]
 )
-async def test_only_a_separate_practice_that_allows_all_holders_gets_a_note(tmp_path, change):
-    async with local_mesh(tmp_path) as mesh:
-        nord = await mesh.founder(**{"readers_browse": (), "copies_least": 2} | change)
-        report = await nord.service.health.report()
-    assert any("even a future one" in each.what for each in report.notes) == (not change)
-    assert not any("even a future one" in each.what for each in report.troubles)
+async def test_only_a_separate_practice_that_wants_copies_is_asked(tmp_path, change):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder(**COPYING | {"readers_browse": ()} | change)
+        await mesh.member("Sued", nord, **COPYING)
+        assert await problems(nord) == []
+
+
+@pytest.mark.expensive
+@pytest.mark.parametrize("written", [(), ("*",)])
+async def test_no_copy_is_made_until_the_one_problem_is_fixed(tmp_path, written):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder(**COPYING, readers_browse=(), copies_members=written)
+        await nord.take_in(tmp_path / "files", {"a.dcm": study(1)})
+        assert await problems(nord) == [], "there is nobody to choose"
+        sued = await mesh.member("Sued", nord, **COPYING)
+        await trio.sleep(600)
+        (problem,) = await problems(nord)
+        assert problem.mend.startswith("Choose from Sued: `meshpacs config set copies.members=")
+        assert not sued.context.archive.manifests(UID)
+
+        await nord.service.change_settings({"copies.members": ("Sued",)})
+        await until(lambda: sued.context.archive.manifests(UID), 3600)
+        assert await problems(nord) == []
+
+
+@pytest.mark.parametrize(
+    ("settings", "strangers"),
+    [
+        ({}, []),
+        ({"copies.members": ("Sued",)}, []),
+        ({"readers.blocked": ("West",)}, ["West"]),
+        ({"readers.browse": ()}, ["Sued", "West"]),
+        ({"readers.browse": ("West",)}, ["Sued"]),
+        ({"readers.browse": (), "copies.members": ("Sued",)}, ["West"]),
+        ({"readers.browse": (), "copies.members": ("Sued",), "copies.least": 1}, ["Sued", "West"]),
+    ],
+)
+async def test_strangers_follow_from_the_lists(tmp_path, settings, strangers):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder(**COPYING)
+        for name in ("Sued", "West"):
+            await mesh.member(name, nord)
+        await nord.service.change_settings(settings)
+        assert sorted(map(nord.context.name_of, nord.context.strangers())) == strangers

@@ -61,6 +61,16 @@ async def test_readers_are_chosen_and_an_entry_of_no_member_stays_until_it_is_un
     assert await saved({"browse": "all", "readers.blocked:West": None}) == (("*",), ())
 
 
+async def test_a_separate_practice_confirms_its_holders_by_saving_and_cannot_allow_all(browser):
+    south = (await browser.mesh.member("Süd", browser.north)).context.node.hex()
+    unconfirmed = {"readers.browse": (), "copies.members": ("?", south)}
+    await browser.north.service.change_settings(unconfirmed)
+    assert 'value="all"' not in (await browser.get("/settings/replication")).body.decode()
+    for changes in ({}, {"members": "all"}):
+        assert (await save(browser, "replication", changes)).status == 303
+        assert load_config(browser.home.config).copies_members == (south,)
+
+
 async def test_a_form_that_is_saved_as_it_is_changes_nothing(browser):
     before = browser.home.config.read_bytes()
     for form in FORMS:

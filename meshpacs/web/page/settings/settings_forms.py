@@ -28,6 +28,7 @@ from meshpacs.node.core.config import (
     DEFAULTS,
     NOTIFY_SMTP,
     SETTINGS,
+    UNCONFIRMED,
     Config,
     Value,
     mail_server,
@@ -273,25 +274,32 @@ class ReplicationForm(Form):
 
     def fields(self, config: Config) -> Fields:
         context = self.node.context
-        listed = (
-            n for n in context.other_archives() if context.is_listed(n, config.copies_members)
-        )
+        listed = (n for n in context.other_archives() if context.is_listed(n, config.holders))
         return {
             **super().fields(config),
-            "members": "all" if "*" in config.copies_members else "chosen",
+            "members": "all" if "*" in config.holders else "chosen",
             **{node.hex(): "on" for node in listed},
+            # It has no box, so saving the form confirms the list.
+            **({UNCONFIRMED: "on"} if UNCONFIRMED in config.copies_members else {}),
         }
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
-        chosen = (node.hex() for node in self.node.context.other_archives() if node.hex() in fields)
-        members = tuple(chosen) if fields.get("members") == "chosen" else ("*",)
+        entries = UNCONFIRMED, *(node.hex() for node in self.node.context.other_archives())
+        chosen = (entry for entry in entries if entry in fields)
+        is_limited = fields.get("members") == "chosen" or config.is_separate_practice
+        members = tuple(chosen) if is_limited else ("*",)
         return {**super().values(fields, config), "copies.members": members}
 
     def facts(self) -> Mapping[str, object]:
         context = self.node.context
         names = self.node.names()
         members = sorted((names[node], node.hex()) for node in context.other_archives())
-        return {"members": members, "space": context.config.config.copies_space_gib * GIB}
+        config = context.config.config
+        return {
+            "members": members,
+            "is_separate": config.is_separate_practice,
+            "space": config.copies_space_gib * GIB,
+        }
 
 
 class BackupForm(Form):

@@ -5,7 +5,7 @@ from typing import Any
 
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.structs import Frozen
-from meshpacs.node.core.config import COPIES_LEAST, Value
+from meshpacs.node.core.config import ALL_MEMBERS, COPIES_LEAST, Value
 from meshpacs.web.listeners import EVERY_NETWORK, THIS_HOST
 
 OPENABLE = ("dicom", "web", "mesh")
@@ -31,13 +31,10 @@ class ClinicForm(Frozen):
         ticks = {f"open_{server}": self._is_open(server) for server in OPENABLE}
         ticks["copies"] = self._least > 1
         ticks["prefetch"] = self.prepared.get("prefetch_enabled", False)
-        is_one = "*" in self.prepared.get("readers_browse", ("*",))
-        return {
-            "name": self.prepared.get("name", ""),
-            "mesh": "found",
-            "founds_as": "one" if is_one else "separate",
-            **{name: "on" for name, is_ticked in ticks.items() if is_ticked},
-        }
+        fields = {"name": self.prepared.get("name", ""), "mesh": "found"}
+        if (browse := self.prepared.get("readers_browse")) is not None:
+            fields["kind"] = "one" if ALL_MEMBERS in browse else "separate"
+        return fields | {name: "on" for name, is_ticked in ticks.items() if is_ticked}
 
     def port(self, server: str) -> int:
         addresses = prepared_addresses(self.prepared, server)

@@ -1,0 +1,64 @@
+"""The update removes the option for hiding, and keeps a separate practice's present holders."""
+
+import re
+
+import pytest
+import trio
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.node.core.config_change import change_settings, typed_value
+from meshpacs.node.core.config_file import load_config
+from meshpacs.upgrades.settings import convert_settings
+from meshpacs.upgrades.steps import upgrade
+from tests.cli.served_node import create_home
+from tests.node.replication.copy_counts import COPYING
+from tests.node.whole_nodes import local_mesh, study
+from tests.upgrades.old_homes import add_hiding_option, mark_as_old
+
+
+def test_the_option_is_ignored_until_it_is_removed_and_cannot_be_set(tmp_path):
+    home = create_home(tmp_path)
+    text, config = home.config.read_bytes(), load_config(home.config)
+    add_hiding_option(home)
+    assert load_config(home.config) == config
+    convert_settings(home)
+    assert home.config.read_bytes() == text
+    with pytest.raises(LocalFault, match="not known"):
+        change_settings(home.config, {"readers.hide_patients": True})
+
+
+@pytest.mark.expensive
+async def test_all_becomes_the_present_holders_which_are_then_confirmed(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder(**COPYING)
+        sued = await mesh.member("Sued", nord, **COPYING)
+        await mesh.member("West", nord, **COPYING | {"copies_space_gib": 0})
+        await nord.take_in(tmp_path / "files", {"a.dcm": study(1)})
+        counted = "SELECT count(*) FROM studies WHERE good = 2"
+        while await nord.service.copies.store.execute(counted) != [(1,)]:
+            await trio.sleep(1)
+        await nord.stop()
+        home = nord.home
+
+        def members_after_update():
+            mark_as_old(home)
+            upgrade(home)
+            return load_config(home.config).copies_members
+
+        assert members_after_update() == ("*",), "one organisation keeps all"
+        change_settings(home.config, {"readers.browse": ()})
+        convert_settings(home)
+        assert load_config(home.config).holders == (), "only an update chooses"
+        assert members_after_update() == members_after_update() == ("?", sued.context.node.hex())
+
+        async def problems():
+            report = await nord.service.health.report()
+            return [each for each in report.troubles if "cop" in each.what]
+
+        await nord.start()
+        assert sued.context.node in nord.context.own_allowed_holders()
+        (problem,) = await problems()
+        assert "had some: Sued." in problem.what
+        key, typed = re.search(r"config set (\S+)=(\S+)`", problem.mend).groups()
+        await nord.service.change_settings({key: typed_value(key, typed)})
+        assert await problems() == []
