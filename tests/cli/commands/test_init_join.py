@@ -200,7 +200,8 @@ def test_an_import_under_a_members_name_names_its_issuer(tmp_path):
 @pytest.mark.expensive
 def test_invite_and_join_say_who_reads_and_only_a_terminal_is_asked_for_holders(tmp_path):
     north, south, west = (tmp_path / name for name in ("north", "south", "west"))
-    meshpacs(north, *INIT)
+    options = (*ANYWHERE, "--copies", "2")
+    meshpacs(north, "init", "--name", "North", *options)
     with up(north):
         assert "will read all studies and searches" in meshpacs(north, "invite", "--local").err
         assert "copies.members=" in meshpacs(north, "config", "set", "readers.browse=").out
@@ -208,7 +209,7 @@ def test_invite_and_join_say_who_reads_and_only_a_terminal_is_asked_for_holders(
         invited = meshpacs(north, "invite", "--local")
         assert "will read only the patients whom it looks up" in invited.err
 
-        join = ("join", invited.out.strip(), "--name", "South", *ANYWHERE)
+        join = ("join", invited.out.strip(), "--name", "South", *options)
         assert "cannot go to all members" in meshpacs(south, *join, "--holders", "*").err
         joined = meshpacs(south, *join)
         assert "read only the patients whom they look up" in joined.out
@@ -220,7 +221,7 @@ def test_invite_and_join_say_who_reads_and_only_a_terminal_is_asked_for_holders(
         os.write(keyboard, b"*\nNort\nnorth\n")
         command = [Path(sys.executable).with_name("meshpacs"), "--home", west, "join", invite]
         asked = subprocess.run(
-            [*command, "--name", "West", *ANYWHERE],
+            [*command, "--name", "West", *options],
             stdin=terminal,
             stderr=terminal,
             stdout=subprocess.PIPE,

@@ -38,8 +38,8 @@ def test_an_unclear_choice_or_one_without_enough_copies_is_refused(typed, least,
 
 
 async def problems(node):
-    """The problems about copies. A note is none."""
-    return [each for each in (await node.service.health.report()).troubles if "cop" in each.what]
+    report = await node.service.health.report()
+    return [each for each in report.troubles if "no backup" not in each.what]
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,8 @@ async def test_only_a_separate_practice_that_wants_copies_is_asked(tmp_path, cha
 @pytest.mark.parametrize("written", [(), ("*",)])
 async def test_no_copy_is_made_until_the_one_problem_is_fixed(tmp_path, written):
     async with local_mesh(tmp_path, simulated=True) as mesh:
-        nord = await mesh.founder(**COPYING, readers_browse=(), copies_members=written)
+        nord = await mesh.founder(**COPYING, readers_browse=())
+        await nord.service.change_settings({"copies.members": written})
         await nord.take_in(tmp_path / "files", {"a.dcm": study(1)})
         assert await problems(nord) == [], "there is nobody to choose"
         sued = await mesh.member("Sued", nord, **COPYING)
@@ -84,8 +85,8 @@ async def test_no_copy_is_made_until_the_one_problem_is_fixed(tmp_path, written)
 )
 async def test_strangers_follow_from_the_lists(tmp_path, settings, strangers):
     async with local_mesh(tmp_path, simulated=True) as mesh:
-        nord = await mesh.founder(**COPYING)
+        nord = await mesh.founder()
         for name in ("Sued", "West"):
             await mesh.member(name, nord)
-        await nord.service.change_settings(settings)
+        await nord.service.change_settings({"copies.least": 2} | settings)
         assert sorted(map(nord.context.name_of, nord.context.strangers())) == strangers

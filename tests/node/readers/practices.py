@@ -108,9 +108,10 @@ def always_hidden_too(test):
 async def practices(folder, *, hides=False):
     async with local_mesh(folder) as mesh:
         nord = await mesh.founder("Nord", **COPYING, issuer="NORD")
-        west = await mesh.member("West", nord, **COPYING, issuer="WEST", copies_members=("Nord",))
+        west = await mesh.member("West", nord, **COPYING, issuer="WEST")
         sued = await mesh.member("Sued", nord, **COPYING | {"copies_space_gib": 0}, issuer="SUED")
         three = Practices(west, nord, sued)
+        await west.service.change_settings({"copies.members": ("Nord",)})
         if hides:
             await three.hide_patients()
         await three.change(west, browse=())

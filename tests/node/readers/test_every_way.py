@@ -100,6 +100,8 @@ async def everything_shown(node, source, tmp_path):
 async def test_every_way_shows_only_the_named_patient(tmp_path, hides, reader, third):
     async with practices(tmp_path, hides=hides) as three:
         node, other = getattr(three, reader), getattr(three, third)
+        # Only an allowed holder passes studies on.
+        await three.west.service.change_settings({"copies.members": ("Nord", "Sued")})
         # The patient gets into the list of conflicts, audit logs, and the list of popular studies.
         values = typed_values("Muster, Anna Lena", None, None, None)
         await three.west.service.patient_corrections.correct(STUDY, "", values, confirmed=True)

@@ -16,6 +16,7 @@ async def test_a_restore_keeps_the_newest_lists(tmp_path, hides):
     many = ("Sued", *(f"{number:064x}" for number in range(40)), "𝔸" * 64)
     async with practices(tmp_path, hides=hides) as three:
         west, nord = three.west, three.nord
+        await west.service.change_settings({"copies.members": ("*",)})
         await three.change(west, browse=("*",))
         await save(west, tmp_path / "backup")
         await three.change(west, browse=(), blocked=many)
