@@ -47,6 +47,7 @@ class Clinic:
         if invite:
             page.get_by_label("Join a mesh").check()
             page.get_by_label("Invite", exact=True).fill(invite)
+        page.get_by_label("One organisation").check()
         self.click("Continue")
         if not invite:
             page.get_by_label("I have written it on paper").check()
