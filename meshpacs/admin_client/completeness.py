@@ -84,6 +84,7 @@ def completeness(report: Json | None) -> list[str]:
     sentences += [missing_answer(member) for member in asked if member["status"] != "answered"]
     sentences += [not_indexed(m["name"], m["unindexed"]) for m in asked if m.get("unindexed")]
     sentences += losses(report)
+    sentences += locks(report)
     sentences += _limits(report)
     outside = sorted(m["name"] for m in report["members"] if m["status"] == "outside")
     if outside and report.get("no_path"):
@@ -126,6 +127,16 @@ def losses(report: Json | None) -> list[str]:
         f"{member['name']} has lost images of {count_studies(member['lost'])} that may match."
         for member in (report["members"] if report else ())
         if member.get("lost")
+    ]
+
+
+def locks(report: Json | None) -> list[str]:
+    """Say if this clinic withholds locked studies which the search might have found."""
+    return [
+        f"This node withholds {count_studies(member['locked'])} that may match, because it lacks "
+        "the key to a correction. See `meshpacs health`."
+        for member in (report["members"] if report else ())
+        if member.get("locked")
     ]
 
 

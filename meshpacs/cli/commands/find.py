@@ -12,6 +12,7 @@ from meshpacs.admin_client.completeness import (
     UNRESOLVED,
     completeness,
     is_covered,
+    locks,
     losses,
     missing_answer,
     not_indexed,
@@ -170,7 +171,7 @@ def find(
     found = client.follow("/v1/find", first, show_emergency, answer_s=FIND_S)
     if is_for_script() and found["truncated"] and "limit" not in body and not words:
         found = all_matches(client, body)
-    is_lost = not found["matches"] and losses(found["report"])
+    is_lost = not found["matches"] and (losses(found["report"]) or locks(found["report"]))
     if keep and found["report"] and not found["complete"]:
         found["kept"] = client.post(
             "/v1/kept", {"text": words, "keys": body["keys"]}, answer_s=FIND_S
@@ -226,7 +227,8 @@ def _found_lines(found: Json) -> Lines:
     if found["unresolved"]:
         yield Line(f"{UNRESOLVED}: counts with ≥ may be too low.", "yellow")
     if conclusion := _conclusion(found):
-        style = "green" if is_covered(found) and not losses(found["report"]) else "bold yellow"
+        may_exist = losses(found["report"]) or locks(found["report"])
+        style = "green" if is_covered(found) and not may_exist else "bold yellow"
         yield Line(conclusion, style)
 
 
@@ -280,7 +282,7 @@ def _conclusion(found: Json) -> str:
         return f"No such {noun} here; the other clinics were not asked." if nothing else ""
     if nothing and losses(found["report"]):
         return f"No such {noun} was found, but it may be lost."
-    if not is_covered(found):
+    if not is_covered(found) or locks(found["report"]):
         subject = f"No such {noun} was found, but this" if nothing else "This"
         return f"{subject} answer is not complete."
     return f"No such {noun} was found at the clinics that were asked." if nothing else ""

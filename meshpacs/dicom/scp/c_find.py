@@ -292,6 +292,8 @@ def _final_status(
     archive cannot be searched, it is a failure for everybody: few users read the comment.
     """
     if result.covered or (result.report is None and not (result.truncated or result.unindexed)):
+        if result.report is not None and result.report.has_locked:
+            return statuses.SUCCESS, "LOCKED STUDIES MAY MATCH"
         members = () if result.report is None else result.report.members
         return statuses.SUCCESS, "LOST STUDIES MAY MATCH" if any(
             member.lost for member in members

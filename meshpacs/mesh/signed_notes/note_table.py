@@ -62,6 +62,17 @@ CREATE TABLE IF NOT EXISTS compared (
 -- For how many hours this node has run since it hid instances of a study.
 CREATE TABLE IF NOT EXISTS hidden_hours (study BLOB PRIMARY KEY, hours INTEGER NOT NULL);
 
+-- Other signers' keys for the studies here; see study_keys.py.
+CREATE TABLE IF NOT EXISTS study_keys (
+    study    BLOB,
+    key      BLOB,
+    learnt_s INTEGER NOT NULL,
+    PRIMARY KEY (study, key)
+) WITHOUT ROWID;
+
+-- The secrets of this clinic's study keys, also those from before `rekey` and of an old home.
+CREATE TABLE IF NOT EXISTS key_secrets (secret BLOB PRIMARY KEY) WITHOUT ROWID;
+
 -- The studies behind the digests, as far as this node has had them.
 CREATE TABLE IF NOT EXISTS studies (digest BLOB PRIMARY KEY, study_uid TEXT NOT NULL) WITHOUT ROWID;
 """

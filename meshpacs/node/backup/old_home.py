@@ -17,6 +17,7 @@ from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
+from meshpacs.mesh.signed_notes.study_keys import SECRET_PURPOSE
 from meshpacs.node.backup.folder import INDEX, BackupFolder, open_index
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_identity
@@ -115,6 +116,18 @@ class OldHome:
         return frozenset(
             packed for (packed,) in self._read(self._home.notes, "SELECT signed FROM notes")
         )
+
+    def key_secrets(self) -> set[bytes]:
+        """The secrets from which the old node has derived its study keys."""
+        rows = self._read(self._home.notes, "SELECT secret FROM key_secrets")
+        secrets = {secret for (secret,) in rows}
+        with suppress(MeshError):
+            secrets.add(read_identity(self._home).secret_key(SECRET_PURPOSE))
+        return secrets
+
+    def study_keys(self) -> list[tuple[Digest, bytes]]:
+        """Other signers' keys, each after the digest of its study."""
+        return self._read(self._home.notes, "SELECT study, key FROM study_keys")
 
     @cached_property
     def unreleased(self) -> frozenset[str]:

@@ -5,9 +5,12 @@ another issuer and the same instances as this clinic, as after the import of a C
 speak of its own patients, so they do not change the instances that both clinics own. The rest of
 its part gets this clinic's patient, unless it is somebody else's (`versions/own_patient.py`). A
 clinic that is no owner does the same with the patient of the version that it shows.
+
+A study is *locked* while this node lacks the key of a correction that binds it. Its rules then stay
+as they are, and nobody sees it (`locked_studies.py`).
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from meshpacs.archive.archive import Archive
@@ -48,13 +51,27 @@ def rules_in_force(
     store: NoteStore, study_uid: str, owners: Collection[NodeId] = ()
 ) -> list[SignedRule]:
     """A study's corrections that neither their signer, a founder nor one of `owners` has ended."""
+    return [
+        SignedRule(signed, rule)
+        for signed, rule in signed_rules(store, study_uid)
+        if _is_in_force(store, signed, owners)
+    ]
+
+
+def _is_in_force(store: NoteStore, signed: SignedNote, owners: Collection[NodeId]) -> bool:
     notes = store.table.notes
-    found = []
-    for signed, rule in signed_rules(store, study_uid):
-        enders = {notes.line_of(end.note.by)[-1] for end in notes.about(signed.digest, Act.END)}
-        if not notes.ends(signed) and enders.isdisjoint(owners):
-            found.append(SignedRule(signed, rule))
-    return found
+    enders = {notes.line_of(end.note.by)[-1] for end in notes.about(signed.digest, Act.END)}
+    return not notes.ends(signed) and enders.isdisjoint(owners)
+
+
+def unread_corrections(store: NoteStore, study_uid: str) -> list[SignedNote]:
+    """A study's corrections whose key this node lacks, unless their signers have ended them."""
+    notes = store.table.notes
+    return [
+        signed
+        for signed in notes.about(store.digest(study_uid), Act.CORRECT)
+        if not notes.ends(signed) and store.lacks_key(study_uid, signed)
+    ]
 
 
 def signing_owner(ownership: Ownership, signed: SignedNote) -> NodeId | None:
@@ -70,7 +87,20 @@ def binding_rules(
     study_uid: str,
     manifests: Collection[Manifest] = (),
 ) -> list[SignedRule]:
-    """The corrections in force that bind this clinic. It may rely on or end only these.
+    """The corrections in force that bind this clinic. It may rely on or end only these."""
+    binds = _binding_test(archive, store, node, ownership, study_uid, manifests)
+    return [found for found in signed_rules(store, study_uid) if binds(*found)]
+
+
+def _binding_test(
+    archive: Archive,
+    store: NoteStore,
+    node: NodeId,
+    ownership: Ownership,
+    study_uid: str,
+    manifests: Collection[Manifest],
+) -> Callable[[SignedNote, Rule | None], bool]:
+    """The test for the notes that bind this clinic. A note without its key has no rule.
 
     They are a founder's, its own, and those of the known owners that are no co-owners. A signer
     that no manifest names may be a co-owner: an importer need never get the other's manifest.
@@ -82,31 +112,22 @@ def binding_rules(
     owners = {ownership.owner_of(origin) for origin in (node, *origins)} - co_owners.keys()
     # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
     are_unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
-    found = [
-        SignedRule(signed, rule)
-        for signed, rule in rules_in_force(store, study_uid, owners)
-        if are_unknown or signed.by_founder or signing_owner(ownership, signed) in owners
-    ]
-    if not store.table.notes.erasures(store.digest(study_uid)):
-        return found
-    if ownership.owns(study_uid):
-        # An erased part leaves its manifest, which then no longer shows that it was a co-owner's.
-        in_use = archive.correction(study_uid)
-        return [
-            SignedRule(signed, rule)
-            for signed, rule in found
-            if rule in in_use
-            or ownership.shares_patients(signed.note.by)
-            or not _later_erasures(store, ownership, signed)
-        ]
-    if not ownership.remaining_owners(study_uid):
-        return found
-    # Another owner keeps the images, which must not stay with a patient whom their signer denies.
-    return [
-        SignedRule(signed, rule)
-        for signed, rule in found
-        if not any(map(is_for_wrong_patient, _later_erasures(store, ownership, signed)))
-    ]
+
+    def binds(signed: SignedNote, rule: Rule | None) -> bool:
+        is_entitled = are_unknown or signed.by_founder or signing_owner(ownership, signed) in owners
+        if not (is_entitled and _is_in_force(store, signed, owners)):
+            return False
+        if not (erasures := _later_erasures(store, ownership, signed)):
+            return True
+        if ownership.owns(study_uid):
+            # An erased part leaves its manifest, which then no longer shows it was a co-owner's.
+            is_in_use = rule in archive.correction(study_uid)
+            return is_in_use or ownership.shares_patients(signed.note.by)
+        # If another owner keeps the images, they must not stay with a patient whom this one denies.
+        is_denied = any(map(is_for_wrong_patient, erasures))
+        return not (is_denied and ownership.remaining_owners(study_uid))
+
+    return binds
 
 
 def is_for_wrong_patient(erasure: SignedNote) -> bool:
@@ -178,6 +199,24 @@ def _use_corrections(
 ) -> bool:
     if not store.table.notes.about(store.digest(study_uid), Act.CORRECT):
         return False
+    if study_uid in archive.locked and not manifests and archive.absent_studies([study_uid]):
+        return False  # only the fetch that is bringing it knows its owners
+    if unread := unread_corrections(store, study_uid):
+        binds = _binding_test(archive, store, node, ownership, study_uid, manifests)
+        if any(binds(signed, None) for signed in unread):
+            return archive.set_locked(study_uid, is_locked=True)
+    is_corrected = _use_rules(archive, store, node, ownership, study_uid, manifests)
+    return archive.set_locked(study_uid, is_locked=False) or is_corrected
+
+
+def _use_rules(
+    archive: Archive,
+    store: NoteStore,
+    node: NodeId,
+    ownership: Ownership,
+    study_uid: str,
+    manifests: Collection[Manifest],
+) -> bool:
     binding = binding_rules(archive, store, node, ownership, study_uid, manifests)
     co_owners = ownership.co_owners(study_uid, manifests)
     accepted = _accepted_of_co_owners(archive, store, ownership, study_uid, co_owners)

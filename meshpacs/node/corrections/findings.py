@@ -30,6 +30,12 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
     """Sentences about what a correction does not change, and about its consequences."""
     if not view.studies:
         yield phrase("Nothing changes: the patient already has these values.")
+    if view.was_locked:
+        yield phrase(
+            "No clinic that answered has the key to this correction. Without the correction, the "
+            "study has the patient with whom it was received: find out the right one, and correct "
+            "it again at once."
+        )
     if view.own_alternative:
         yield phrase(
             "The new Patient ID counts as one of {issuer}, because the study has that issuer. If "

@@ -7,6 +7,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.corrections.linked_patients import LinkedPatients
+from meshpacs.node.corrections.locked_studies import LockedStudies
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import (
     PatientCorrections,
@@ -39,6 +40,7 @@ async def _remove_versions(corrections: Corrections, *, study_uid: str) -> objec
 @ROUTES.add("POST /v1/correct")
 async def _correct(
     patient_corrections: PatientCorrections,
+    locked_studies: LockedStudies,
     *,
     study_uid: str = "",
     patient: str = "",
@@ -54,6 +56,10 @@ async def _correct(
     """`patient` is the present Patient ID, `number` the right one. `undo` ignores new values."""
     values = None if undo else typed_values(name, number, birth_date, sex)
     part = StudyPart(series, instances)
+    is_whole_undo = undo and not (patient or part)
+    if is_whole_undo and (view := await locked_studies.withdraw(study_uid, confirmed=confirmed)):
+        return view
+    await locked_studies.check_unlocked(study_uid)
     return await patient_corrections.correct(study_uid, patient, values, part, confirmed=confirmed)
 
 

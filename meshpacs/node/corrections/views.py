@@ -115,6 +115,8 @@ class PatientCorrectionView(Frozen):
     """The corrected studies that now have two patients."""
     still_merged: tuple[str, ...] = ()
     """If a merge is undone: its other studies, which keep the surviving patient."""
+    was_locked: bool = False
+    """Whether the withdrawn correction cannot be read, because its key is lost."""
     forwarded_to: tuple[str, ...] = ()
     """The destinations of forwarding rules that have got the studies."""
     staying: tuple[StayingValue, ...] = ()

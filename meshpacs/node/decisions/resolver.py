@@ -229,7 +229,7 @@ class Resolver(Component):
         store = self._store
         notes = store.table.notes
         ever = notes.about(store.digest(uid), Act.CORRECT)
-        if not ever:
+        if not ever or uid in self._context.archive.locked:
             return False
         corrections = [signed for signed in ever if not notes.ends(signed)]
         people, rules = self._corrected_patients(uid, corrections)

@@ -92,7 +92,7 @@ class ErasedCopies(Component):
             Worker("erasure_clock", self._correct_times, CLOCK_S),
         )
         self._exchange.on_new(
-            set(Act) - {*AUTOMATIC, Act.CORRECT, Act.PATIENT, Act.REMOVE}, self.apply
+            set(Act) - {*AUTOMATIC, Act.CORRECT, Act.KEY, Act.PATIENT, Act.REMOVE}, self.apply
         )
         self._gate.pending.append(self._wait_hidden)
 

@@ -51,6 +51,8 @@ from meshpacs.query.naming import is_for_upkeep
 from meshpacs.query.query import Query, Row
 from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding.relabelling import Label
+from meshpacs.transcoding.transfer_syntax import PIXEL_DATA
+from meshpacs.transcoding.value_digest import EMPTY, value_digests
 from meshpacs.transcoding.worker_pool import Transcoder
 
 
@@ -166,6 +168,19 @@ class Withheld(NoHolderFound):
             )
 
 
+class Locked(Withheld):
+    """A local user wants a study whose correction this node cannot read."""
+
+    def __init__(self) -> None:
+        NoHolderFound.__init__(
+            self,
+            "This study was corrected, and this node lacks the key to the correction.",
+            "Search for the right patient by family name, given name and birth date. The key then "
+            "comes from a clinic that has the study.",
+            silent=0,
+        )
+
+
 class Gate:
     def __init__(
         self,
@@ -189,6 +204,8 @@ class Gate:
         """A guard without a default: raises while decisions about studies may be missing here."""
         self.pending: list[Callable[[str], Awaitable[None]]] = []
         """Callbacks that wait until a feature has hidden a study's erased or rejected images."""
+        self.wait_for_key: Callable[[str], Awaitable[None]] | None = None
+        """Asks for the key of a locked study, and waits briefly."""
 
     async def wait_hidden(self, study_uid: str) -> None:
         """Wait until the instances that arrived after their rejection or erasure are hidden."""
@@ -219,10 +236,14 @@ class Gate:
         With `or_part`, a clinic that may read only its own instances passes, too. They are
         returned, and the caller must give it no others. None stands for the whole study.
         """
-        if self._access is None or isinstance(to, CopyHolder):
+        if self._access is None or _is_no_reader(to):
             return None
-        if isinstance(to, LocalUser | OtherMember) and to.upkeep:
-            return None
+        is_locked = partial(self._executor.read, self._access.is_locked, study_uid)
+        if isinstance(to, LocalUser) and study_uid in self._access.locked and await is_locked():
+            if self.wait_for_key is not None:
+                await self.wait_for_key(study_uid)
+            if study_uid in self._access.locked:
+                raise Locked
         reader = to.node if isinstance(to, OtherMember) else self._access.node
         if study_uid in self._access.misfiled(reader):
             raise Withheld
@@ -252,6 +273,9 @@ class Gate:
             raise Withheld
         self.check_current(to)
         part = await self.check_reader(to, study_uid, or_part=or_part)
+        # `check_reader` lets a locked study pass that is not here, but its images may be arriving.
+        if self._access is not None and study_uid in self._access.locked and not _is_no_reader(to):
+            raise Locked if isinstance(to, LocalUser) else Withheld
         if event is not None and isinstance(to, OtherMember) and self.activity is not None:
             self.activity.note_retrieval(to.node, study_uid, prefetch=to.prefetch)
         if event is not None and isinstance(to, OtherMember | CollectionReader) and to.node:
@@ -273,6 +297,22 @@ class Gate:
         """
         contents = Contents(self._executor.archive)
         return await self._executor.read(contents.read_file, name, root, offset, count)
+
+    async def pixel_digest(self, entry: InstanceEntry) -> bytes:
+        """The digest of an instance's stored pixels, which no rule withholds; empty without any."""
+
+        def read() -> bytes:
+            data = Contents(self._executor.archive).read_corrected(entry.content, ())
+            digest = value_digests(data, entry.transfer_syntax).get(PIXEL_DATA, b"")
+            has_pixels = digest.removesuffix(entry.transfer_syntax.encode()) not in (b"", EMPTY)
+            return digest if has_pixels else b""
+
+        return await self._executor.read(read)
+
+
+def _is_no_reader(to: Recipient) -> bool:
+    """Whether nobody looks at what a recipient gets, so that reader lists do not apply."""
+    return isinstance(to, CopyHolder) or (isinstance(to, LocalUser | OtherMember) and to.upkeep)
 
 
 class OpenStudy:

@@ -2,6 +2,9 @@
 
 These are the patients' studies, and those with a note of this node, a predecessor or a former
 member, unless that was lifted here or the study was corrected away to somebody else.
+
+A note under a study key that this node lacks, as after a handover, is taken to name the study's own
+patient. While that is not known either, the study is withheld without a patient.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -17,6 +20,7 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.restrictions.patient_studies import Coverage, NotedStudy, PatientStudies
 from meshpacs.node.restrictions.table import (
     DecisionTable,
@@ -49,7 +53,7 @@ class CoveredStudies(Component):
         """Study UIDs by the digests in notes."""
         self._sought: tuple[object, Collection[Digest], int] = None, (), -1
         """The last search: the archive, the digests sought, and the last transaction searched."""
-        self._patients: dict[Digest, PatientId | None] = {}
+        self._patients: dict[Digest, PatientId] = {}
         """The unsealed content of notes."""
         self._were_unclaimed: dict[str, PatientId] = {}
 
@@ -81,7 +85,8 @@ class CoveredStudies(Component):
                 return Coverage()
             archive = self._context.archive
             begun, ended = archive.transactions
-            key = state, now, self._resolver.state(), ended
+            readable = self._store.table.revision, archive.locked  # both change with a new key
+            key = state, now, self._resolver.state(), ended, readable
             if self._coverage[0] != key or begun != ended:
                 self._find_uids(ended)
                 self._coverage = key, self._compute(now)
@@ -90,7 +95,7 @@ class CoveredStudies(Component):
     def _compute(self, now: ObjectionList) -> Coverage:
         patients = [entry.patient for entry in now.patients]
         found = self.of(patients)
-        found.notes = list(self._noted())
+        self._add_notes(found)
         found.corrected_away = set(self._corrected_away(found))
         lifted = now.lifted
         for noted in found.notes:
@@ -188,28 +193,54 @@ class CoveredStudies(Component):
                     self._uids[digest] = uid
         self._sought = archive, unknown, transaction
 
-    def _noted(self) -> Iterator[NotedStudy]:
+    def _add_notes(self, found: Coverage) -> None:
         for signed in self._notes[1]:
             uid = self._uids.get(signed.note.about)
             if uid and (self._ownership.is_ours(signed.note.by) or self._ownership.owns(uid)):
-                if signed.digest not in self._patients:
-                    self._patients[signed.digest] = self._unsealed(uid, signed)
-                if patient := self._patients[signed.digest]:
-                    yield NotedStudy(uid, signed, patient)
+                if patient := self._unsealed(uid, signed):
+                    found.notes.append(NotedStudy(uid, signed, patient))
+                elif not self._store.lacks_key(uid, signed):
+                    continue
+                elif patient := self._presumed(uid, signed):
+                    found.notes.append(NotedStudy(uid, signed, patient))
+                else:
+                    found.unclaimed.add(uid)
+
+    def _presumed(self, study_uid: str, signed: SignedNote) -> PatientId | None:
+        """The patient of a note without its key.
+
+        This node signs its own note for the study's patient. From then on that one counts, so that
+        a later correction does not pass the objection on to another person.
+        """
+        notes = self._store.table.notes
+        for own in notes.about(signed.note.about, self._act):
+            is_later = own.note.by == self._context.node and own.note.at_s >= signed.note.at_s
+            if is_later and (patient := self._unsealed(study_uid, own)):
+                return patient
+        archive = self._context.archive
+        study = archive.study_patients([study_uid]).get(study_uid)
+        corrections = filter(self.is_open, notes.about(signed.note.about, Act.CORRECT))
+        # The lock follows such a note only after some seconds.
+        is_unread = any(self._store.lacks_key(study_uid, note) for note in corrections)
+        if study is None or is_unread or study_uid in archive.locked:
+            return None
+        ids = [patient for patient in map(patient_id_in, study.records) if patient.number]
+        return self._as_known_here(min(ids), NodeId(signed.note.by)) if ids else None
 
     def _unsealed(self, study_uid: str, signed: SignedNote) -> PatientId | None:
-        """Decrypt the Patient ID in a note about a study; None if it cannot be read.
+        """Decrypt the Patient ID in a note about a study; None if it cannot be read."""
+        if signed.digest not in self._patients:
+            try:
+                content = self._store.unseal(study_uid, signed.note.sealed) or b""
+                patient = msgspec.json.decode(content, type=PatientId)
+            except msgspec.DecodeError:
+                return None
+            self._patients[signed.digest] = self._as_known_here(patient, NodeId(signed.note.by))
+        return self._patients[signed.digest]
 
-        Patient 7 of another clinic is not patient 7 of this clinic, so the signer's issuer is taken
-        into account.
-        """
-        try:
-            content = self._store.unseal(study_uid, signed.note.sealed) or b""
-            patient = msgspec.json.decode(content, type=PatientId)
-        except msgspec.DecodeError:
-            return None
+    def _as_known_here(self, patient: PatientId, signer: NodeId) -> PatientId:
+        """Add the signer's issuer: patient 7 of another clinic is not patient 7 of this one."""
         context = self._context
-        signer = NodeId(signed.note.by)
         theirs = self._resolver.with_issuer(patient, signer)
         if context.config.config.issuer in ("", theirs.issuer):
             return patient

@@ -325,7 +325,8 @@ class Objections(Component):
         await self._note_changed(added)
         count = 0
         for uid in added:
-            if not await self._write_note(uid, store.seal(uid, msgspec.json.encode(studies[uid]))):
+            sealed = await self._exchange.sealing.seal(uid, msgspec.json.encode(studies[uid]))
+            if not await self._write_note(uid, sealed):
                 break
             self._studies.refresh({store.digest(uid): uid})
             count += 1

@@ -57,7 +57,10 @@ class Coverage(Mutable):
     foreign: dict[str, list[PatientId]] = field(default_factory=dict)
     """Like `patients`, for the studies in this archive that only other clinics own."""
     unclaimed: set[str] = field(default_factory=set)
-    """Studies with these IDs whose owners were lost with the index. They may be this clinic's."""
+    """Studies with these IDs whose owners were lost with the index. They may be this clinic's.
+
+    Also the studies with a note whose patient cannot be told.
+    """
     notes: list[NotedStudy] = field(default_factory=list)
     """The open notes, including this node's notes that are still to be ended."""
     corrected_away: set[NotedStudy] = field(default_factory=set)
@@ -354,7 +357,9 @@ class PatientStudies(Component):
         )
 
     def _present_patients(self, study_uid: str) -> list[Demographics]:
-        """The patients of a study; none if it is not in this archive."""
+        """The patients of a study; none if it is not in this archive, or locked."""
+        if study_uid in self._context.archive.locked:
+            return []
         study = self._context.archive.study_patients([study_uid]).get(study_uid)
         return list(map(patient_of, study.records if study else ()))
 

@@ -4,21 +4,24 @@ A damaged file is renamed. Other members then send the notes again.
 """
 
 import sqlite3
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock
-from typing import Any
+from typing import Any, TypeVar
 
 from meshpacs.common.disk import IndexDamaged, disk_fault
 from meshpacs.common.errors import LocalFault, PeerFault
 from meshpacs.common.ids import Digest, Micros, NodeId
+from meshpacs.common.members import STUDY_KEYS_RELEASE
 from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import RosterCrypto
-from meshpacs.mesh.signed_notes import study_notes
+from meshpacs.mesh.signed_notes import study_keys, study_notes
 from meshpacs.mesh.signed_notes.note_sync import ReadNote
 from meshpacs.mesh.signed_notes.note_table import SCHEMA, NoteTable
 from meshpacs.node.core.init_join import StoredIdentity
 from meshpacs.node.core.sqlite_store import SqliteStore, set_aside
+
+T = TypeVar("T")
 
 
 class NoteStore(SqliteStore):
@@ -53,6 +56,23 @@ class NoteStore(SqliteStore):
             self.is_new = True
         self.withdrawals = 0
         """Erasures, restrictions and opt-outs that this node has signed since its start."""
+        self._secret = identity.identity.secret_key(study_keys.SECRET_PURPOSE)
+        stored = self._query("SELECT secret FROM key_secrets", ())
+        self._secrets: frozenset[bytes] = frozenset(secret for (secret,) in stored)
+        self._unsaved: set[tuple[Digest, bytes]] = set()
+        """The keys that `key` notes have given. After `rekey` their boxes would not open."""
+        self._refuse_older_releases()
+
+    async def do(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        try:
+            return await super().do(work)
+        finally:
+            self._refuse_older_releases()
+
+    def _refuse_older_releases(self) -> None:
+        """They would skip a correction under a study key, and show the wrong patient."""
+        if self.table.notes.uses_study_keys:
+            self._identity.roster.require_release(STUDY_KEYS_RELEASE)
 
     def _load(self) -> NoteTable:
         con = self.connect()
@@ -126,12 +146,92 @@ class NoteStore(SqliteStore):
         return notes.erased(self.digest(study_uid), origin, restricted=restricted)
 
     def seal(self, study_uid: str, content: bytes) -> bytes:
-        """Encrypt a note's details about a study."""
+        """Encrypt a note's details for all members. For a patient's, use `NoteSealing`."""
         return study_notes.seal(self._key, study_uid, content)
 
     def unseal(self, study_uid: str, sealed: bytes) -> bytes | None:
-        """Decrypt the result of `seal`; None if it is not about this study. For any thread."""
-        return study_notes.unseal(self._key, study_uid, sealed)
+        """Decrypt a note's details; None without its key, or for another study. For any thread."""
+        if not study_notes.needs_study_key(sealed):
+            return study_notes.unseal(self._key, study_uid, sealed)
+        contents = (study_keys.unseal(key, study_uid, sealed) for key in self._keys(study_uid))
+        return next((content for content in contents if content is not None), None)
+
+    def lacks_key(self, study_uid: str, signed: study_notes.SignedNote) -> bool:
+        """Whether a note is sealed under a study key that this node lacks. For any thread."""
+        sealed = signed.note.sealed
+        return study_notes.needs_study_key(sealed) and self.unseal(study_uid, sealed) is None
+
+    # ------------------------------------------------------------ study keys
+
+    def _keys(self, study_uid: str) -> Iterator[bytes]:
+        """This node's keys for a study, the cheapest first."""
+        study = self.digest(study_uid)
+        for secret in {self._secret, *self._secrets}:
+            yield study_keys.study_key(secret, study)
+        for (key,) in self._query("SELECT key FROM study_keys WHERE study = ?", (study,)):
+            yield key
+        link = self._identity.identity.link
+        for signed in self.table.notes.about(study, study_notes.Act.KEY):
+            for _, box in study_keys.entries(signed.note.sealed):
+                if key := self._crypto.unseal(link.public, link.private, box):
+                    self._unsaved.add((study, key))
+                    yield key
+
+    def correction_keys(self, study_uid: str, among: Iterable[bytes] | None = None) -> list[bytes]:
+        """This node's keys, or the given ones, that open a study's corrections. For any thread."""
+        notes = self.table.notes.about(self.digest(study_uid), study_notes.Act.CORRECT)
+        sealed = list(filter(study_notes.needs_study_key, (signed.note.sealed for signed in notes)))
+        return [
+            key
+            for key in dict.fromkeys(self._keys(study_uid) if among is None else among)
+            if any(study_keys.unseal(key, study_uid, content) is not None for content in sealed)
+        ]
+
+    async def own_key(self, study_uid: str) -> bytes:
+        """The key under which this node seals its notes about a study."""
+        await self.keep_secrets([self._secret])
+        return study_keys.study_key(self._secret, self.digest(study_uid))
+
+    async def keep_secrets(self, secrets: Collection[bytes]) -> None:
+        """Store secrets from which this clinic has derived study keys."""
+        if new := set(secrets) - self._secrets:
+            rows = [(secret,) for secret in new]
+            await self.execute_many("INSERT OR IGNORE INTO key_secrets VALUES (?)", rows)
+            self._secrets |= new
+            self.table.revision = object()
+
+    async def keep_keys(self, keys: Collection[tuple[Digest, bytes]]) -> None:
+        """Store other signers' keys, each after the digest of its study."""
+        insert = "INSERT OR IGNORE INTO study_keys VALUES (?, ?, ?)"
+        rows = [(study, key, self.now_s) for study, key in keys]
+        if rows and await self.do(lambda con: con.executemany(insert, rows).rowcount):
+            self.table.revision = object()  # more notes can be read now
+
+    async def save_opened_keys(self) -> None:
+        """Store what only this node's present private keys give, so that it outlasts `rekey`."""
+        if self.table.notes.uses_study_keys:
+            await self.keep_secrets([self._secret])
+        if unsaved := self._unsaved.copy():
+            await self.keep_keys(unsaved)
+            self._unsaved -= unsaved
+
+    async def studies_with_keys(self, before_s: int) -> set[Digest]:
+        """The studies for which this node has stored a key before this time."""
+        rows = await self.execute("SELECT study FROM study_keys WHERE learnt_s < ?", before_s)
+        return {Digest(study) for (study,) in rows}
+
+    async def delete_keys(self, studies: Collection[Digest]) -> None:
+        """Delete the keys of studies that have left this archive, without a trace in the file."""
+
+        def delete(con: sqlite3.Connection) -> None:
+            con.execute("PRAGMA secure_delete = ON")
+            con.executemany("DELETE FROM study_keys WHERE study = ?", [(s,) for s in studies])
+
+        if studies:
+            await self.do(delete)
+            await self.empty_log()
+
+    # ------------------------------------------------------------ signatures
 
     def reader(self) -> ReadNote:
         """The verifier of received notes, for any thread.

@@ -214,6 +214,8 @@ def missing_answers(result: QueryResult) -> str:
     """A sentence that names the members whose matches may be missing; empty if there are none."""
     if result.covered and result.report and any(member.lost for member in result.report.members):
         return "Lost studies may match."
+    if result.covered and result.report and result.report.has_locked:
+        return "Locked studies may match."
     if result.is_indexing:
         silent = missing_members(result.report, result.names) if result.report else ""
         return f"Older studies are still being indexed, and may be missing. {silent}".strip()

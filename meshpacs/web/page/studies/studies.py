@@ -446,6 +446,8 @@ def _reason(texts: Texts, answer: MemberAnswer, names: Mapping[NodeId, str]) -> 
     name = names.get(answer.node) or short(answer.node)
     if answer.unindexed:
         return texts("studies.unindexed", name=name, n=answer.unindexed)
+    if answer.locked:
+        return texts("studies.locked", n=answer.locked)
     if answer.status is Status.ANSWERED:
         return texts("studies.lost", name=name)
     if answer.status is Status.UNREACHABLE and not answer.since_us:
