@@ -226,7 +226,7 @@ def offered_images(world: World, clinic: Clinic, study: int, named: str) -> set[
     alive = {each.image for each in model.receipts if not each.erasures and each.is_certain}
     return alive & set().union(
         *(
-            _shown(world, each, study) & world.seen[each].stored
+            _shown(world, each, study) & world.seen[each].stored - world.seen[each].locked
             for each in others
             if each is clinic or not _may_be_excluded(world, each, study)
         )

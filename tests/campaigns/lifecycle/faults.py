@@ -238,6 +238,15 @@ def _copy_home(source: Path, target: Path) -> None:
     shutil.copytree(source, target, ignore=unneeded)
 
 
+@step(2, subject="keys")
+async def rekey(world: World, member: Clinic) -> None:
+    """A node gets new keys. The others refuse those in its earlier backups."""
+    async with stopped(world, member):
+        result = await member.command("rekey")
+        world.require(Rule.RUNS, not result.refused, f"{member}: {result.document}")
+        world.model.discard_backups(member)
+
+
 @step(2)
 async def recover(world: World, owner: Clinic) -> None:
     """A clinic gets its images back: from the other members, and then from its backup."""

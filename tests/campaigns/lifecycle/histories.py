@@ -66,6 +66,16 @@ NAMING_SHARE = 0.2
 HIDING_SIZES = (4, 4, 4, 5)
 """Among three clinics, each study would have a copy at the asker or at its holder."""
 
+KEY_WEIGHTS = {
+    "receive": 3, "receive_too": 1, "receive_with_other_id": 1,
+    "correct": 7, "undo_correction": 1, "restrict": 1,
+    "fetch_by_name": 5, "name_patient": 2, "wait_a_month": 2,
+    "switch_off": 3, "switch_on": 2, "reconnect": 4,
+    "back_up": 3, "lose_host": 4, "recover": 3, "rekey": 2,
+    "revoke": 1, "hand_over": 8, "join_again": 2, "import_old_home": 3,
+}  # fmt: skip
+"""How often each kind of step is drawn for the subject `keys`. Many fit only seldom."""
+
 LONGEST_STEP_S = 32 * DAY_S
 
 Steps = Callable[[World], Iterable[Step]]
@@ -103,6 +113,10 @@ def random_steps(seed: int, count: int, only: Collection[str], world: World) -> 
         if world.count == count:
             break
         yield draw(world, random.choices(kinds, weights)[0], random)
+    yield from _last_steps(world)
+
+
+def _last_steps(world: World) -> Iterator[Step]:
     yield Step("reconnect")
     yield from [Step("recover", (name,)) for name in world.members]
     yield Step("wait_eight_days")
@@ -120,6 +134,29 @@ def steps_with_outages(
             yield Step("toggle_relay")
 
 
+def steps_about_keys(seed: int, count: int, only: Collection[str], world: World) -> Iterator[Step]:
+    """Corrections and restrictions of separate practices, among the events that move their keys."""
+    random = Random(seed)
+    weights = {kind: KEY_WEIGHTS[kind] for kind in KEY_WEIGHTS if kind in (only or KEY_WEIGHTS)}
+    for _ in range(DRAWS * count):
+        if world.count >= count:
+            break
+        yield from _begin_hiding(world)
+        yield draw(world, random.choices([*weights], [*weights.values()])[0], random)
+    yield from _last_steps(world)
+    for name in world.members:
+        yield from (Step("name_patient", (name, patient)) for patient in ("A1", "B1"))
+
+
+def _begin_hiding(world: World) -> Iterator[Step]:
+    """Each running clinic that has no strangers makes the next one its only holder."""
+    names = list(world.members)
+    for name, holder in zip(names, (*names[1:], names[0]), strict=True):
+        service = world.members[name].service
+        if service is not None and not service.context.strangers():
+            yield Step("hide_patients", (name, holder))
+
+
 def steps_with_hidden_patients(
     seed: int, count: int, only: Collection[str], world: World
 ) -> Iterator[Step]:
@@ -128,20 +165,12 @@ def steps_with_hidden_patients(
     A clinic that has opened its studies, or has joined again, soon goes back to hiding them.
     """
     random = Random(seed)
-
-    def begin_hiding() -> Iterator[Step]:
-        names = list(world.members)
-        for name, holder in zip(names, (*names[1:], names[0]), strict=True):
-            service = world.members[name].service
-            if service is not None and not service.context.strangers():
-                yield Step("hide_patients", (name, holder))
-
-    yield from begin_hiding()
+    yield from _begin_hiding(world)
     for step in random_steps(seed, count, only, world):
         yield step
         if world.count < count and random.random() < NAMING_SHARE:
             yield draw(world, random.choice(("name_patient", "fetch_by_name")), random)
-        for again in begin_hiding():
+        for again in _begin_hiding(world):
             if world.count < count and random.random() < HIDING_SHARE:
                 yield again
 
@@ -188,6 +217,7 @@ SUBJECTS = {
     "hiding": Subject(
         World, HIDING_SIZES, steps_with_hidden_patients, following_reports, _check_images
     ),
+    "keys": Subject(World, HIDING_SIZES, steps_about_keys, following_reports, _check_images),
     "routers": Subject(
         RoutersWorld, SIZES, steps_with_outages, following_reports, _check_images, RoutersWorld
     ),
@@ -341,7 +371,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         default="images",
         help="`orders` has practice software; `pairs` has 192 histories of two decisions, and "
         "`additions` 120 of a result in another clinic's study; "
-        "in `routers` no clinic can be dialled; in `hiding` all are separate practices",
+        "in `routers` no clinic can be dialled; in `hiding` all are separate practices, and "
+        "in `keys` they mostly correct studies",
     )
     parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")
@@ -375,6 +406,8 @@ def _run(options: argparse.Namespace, context: CampaignContext, s3: SeaweedFS | 
             outcome.failures.append(describe_failure(runner.shrink(history)))
             context.say(outcome.failures[-1])
     own = [kind for kind in KINDS if KINDS[kind].subject == options.subject]
+    if options.subject == "keys":
+        own = [*KEY_WEIGHTS]
     outcome.notes.append(", ".join(f"{kind} {kinds[kind]}" for kind in own))
     return outcome
 

@@ -121,6 +121,9 @@ class Model:
             {each for each in self.owned(clinic) if each.is_remembered},
         )
 
+    def discard_backups(self, clinic: Clinic) -> None:
+        self._backups = {key: kept for key, kept in self._backups.items() if key[0] != clinic}
+
     def has_backup(self, clinic: Clinic, kind: str = "backup") -> bool:
         return (clinic, kind) in self._backups
 

@@ -4,6 +4,7 @@ from meshpacs.node.core.config_file import load_config
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.commands import allow_only, fetch_study, offered_images
 from tests.campaigns.lifecycle.images import PEOPLE
+from tests.campaigns.lifecycle.locks import require_unlocked
 from tests.campaigns.lifecycle.reading import people_in
 from tests.campaigns.lifecycle.steps import needs, step
 from tests.campaigns.lifecycle.world import Rule, World
@@ -72,6 +73,10 @@ async def name_patient(world: World, clinic: Clinic, patient: str) -> None:
     missing = offered - {image for image, _ in found}
     world.require(Rule.READABLE, not missing, f"{clinic} does not find {sorted(missing)} by name")
     model.decide("name", clinic, person, is_told=False)
+    if awaited := offered & world.seen[clinic].locked:
+        await world.settle()
+        for study in {image.study for image in awaited}:
+            require_unlocked(world, clinic, study, "has named its patient")
     if not model.decisions("set clock", by=clinic) and any(
         each.binds(clinic) and clinic not in (each.by, each.about)
         for each in model.decisions("list")

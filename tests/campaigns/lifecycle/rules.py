@@ -6,6 +6,7 @@ What a command reports is checked by its step.
 from meshpacs.common.ids import DAY_S
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.images import Image, Version
+from tests.campaigns.lifecycle.locks import check_locks
 from tests.campaigns.lifecycle.reading import is_blocked, is_closed, is_open
 from tests.campaigns.lifecycle.results import check_results
 from tests.campaigns.lifecycle.versions import check_versions, shared_versions
@@ -28,6 +29,7 @@ async def check_rules(world: World) -> None:
         _copies_go_to_allowed_holders(world, clinic)
         await _decisions_stay_made(world, clinic)
         check_versions(world, clinic)
+        await check_locks(world, clinic)
     await check_results(world)
     if world.running:
         asker = world.running[world.count % len(world.running)]
@@ -128,7 +130,7 @@ async def _lists_are_obeyed(world: World, clinic: Clinic) -> None:
         images = {image for image in seen.shown if image.study == study}
         if is_open(model, study, clinic, clinic):
             what = f"{clinic} keeps study {study} from its users"
-            world.require(Rule.READABLE, images <= seen.readable, what)
+            world.require(Rule.READABLE, images - seen.locked <= seen.readable, what)
         for reader in world.members.values():
             if not (closed := {each for each in images if is_closed(model, each, reader, clinic)}):
                 continue
@@ -186,7 +188,7 @@ def _copies_go_to_allowed_holders(world: World, clinic: Clinic) -> None:
 async def _decisions_stay_made(world: World, clinic: Clinic) -> None:
     model, shown = world.model, world.seen[clinic].shown
     for correction in model.decisions("correct"):
-        for image in correction.value[1] & shown.keys():
+        for image in correction.value[1] & shown.keys() - world.seen[clinic].locked:
             # After an erasure was stopped, a holder has the first version until its next offer.
             is_replaced = len({frozenset(each.sent_as) for each in model.of(image)}) > 1
             if correction.binds(clinic) and not is_replaced:

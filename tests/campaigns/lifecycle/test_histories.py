@@ -6,10 +6,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from meshpacs.archive.archive import Archive
 from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.corrections.key_requests import KeyRequests
 from meshpacs.node.hiding import name_exchange
 from meshpacs.node.outgoing.gate import Gate
+from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.readers.lists import ReaderLists
 from meshpacs.node.replication.fetched_cache import FetchedCache
@@ -94,6 +97,34 @@ def test_the_rules_hold_if_clinics_hide_their_patients(tmp_path: Path, seed: int
     history = Runner(tmp_path, subject="hiding").random(seed, 40)
     assert history.violation is None, str(history)
     assert len(history.steps) > 40
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", sampled([1, 2, 3, 4], every=4))
+def test_the_rules_hold_if_corrections_need_keys(tmp_path: Path, seed: int) -> None:
+    history = Runner(tmp_path, subject="keys").random(seed, 40)
+    assert history.violation is None, str(history)
+
+
+@pytest.mark.release
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "rule"),
+    [
+        ((Archive, "set_locked", lambda *_, **__: False), Rule.STAYS_DECIDED),
+        ((ReadAccess, "locked", frozenset()), Rule.RIGHT_PATIENT),
+        ((KeyRequests, "_may_read", AsyncMock(return_value=False)), Rule.UNLOCKED),
+    ],
+    ids=["no lock", "no effect", "no key"],
+)
+def test_a_broken_lock_is_found(tmp_path, monkeypatch, fault, rule):
+    runner = Runner(tmp_path, subject="keys")
+    steps = read_steps("""
+        hide_patients South East; receive South 1 A1; fetch_by_name North 1; wait_a_month;
+        correct South 1; name_patient North A1""")
+    assert runner.replay(1, steps).violation is None
+    monkeypatch.setattr(*fault)
+    assert runner.replay(1, steps).violation.rule is rule
 
 
 @pytest.mark.release

@@ -76,7 +76,8 @@ def has_only_own_correction(world: World, owner: Clinic, study: int) -> bool:
 
 
 def check_versions(world: World, clinic: Clinic) -> None:
-    for study in {image.study for image in world.seen[clinic].shown}:
+    seen = world.seen[clinic]
+    for study in {image.study for image in seen.shown.keys() - seen.locked}:
         if len(world.model.owners(study)) > 1:
             _owner_shows_its_version(world, clinic, study)
             _versions_are_not_mixed(world, clinic, study)

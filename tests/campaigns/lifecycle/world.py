@@ -14,7 +14,7 @@ from testbed.seaweedfs import SeaweedFS
 from tests.campaigns.lifecycle.bucket import ClinicBucket
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.hosts import Simulation, on
-from tests.campaigns.lifecycle.images import Image, Version, other_id
+from tests.campaigns.lifecycle.images import Image, Version, other_id, study_uid
 from tests.campaigns.lifecycle.model import Fact, Model
 
 NAMES = ("North", "South", "East", "West", "Hill")
@@ -53,6 +53,7 @@ class Rule(StrEnum):
     FORWARDED = "a rule forwards each new image, or lists its study as unsent"
     RIGHT_CHART = "nothing is filed under another person or examination than staff have decided"
     RIGHT_PATIENT = "a study shows one patient everywhere: the one that staff have last confirmed"
+    UNLOCKED = "a clinic that may read a corrected study gets its key from an owner or holder"
     ONE_PERSON = "a Patient ID means one person, by each way in"
     OWN_VERSION = "an owner shows its own version, with its own corrections"
     ONE_VERSION = "of the images that several owners have, a clinic shows one owner's"
@@ -89,6 +90,8 @@ class Seen:
     """In its backup alone when it lost its records. The backup's next run begins their week."""
     readable: set[Image] = field(default_factory=set)
     """The part of `shown` that the owners' lists let its users find."""
+    locked: set[Image] = field(default_factory=set)
+    """The part of `shown` that lacks the key to a correction. Its Patient IDs mean nothing."""
     known: set[Fact] = field(default_factory=set)
     forgotten: set[Fact] = field(default_factory=set)
     """What it knew before it was restored from a backup, and has not heard again."""
@@ -294,9 +297,13 @@ class World:
         if self.model.lists():
             found = dict(await clinic.find_without_lists())
         seen.shown = {image: row["attributes"]["PatientID"] for image, row in found.items()}
+        locked = clinic.service.context.archive.locked
+        seen.locked = {image for image in found if study_uid(image.study) in locked}
         for receipt in self.model.owned(clinic):
             if receipt.image in seen.shown:
-                receipt.patient, receipt.deleted_s = seen.shown[receipt.image], None
+                if receipt.image not in seen.locked:
+                    receipt.patient = seen.shown[receipt.image]
+                receipt.deleted_s = None
                 receipt.is_remembered |= receipt.is_certain
             if receipt.image not in seen.stored:
                 receipt.has_sender = False
