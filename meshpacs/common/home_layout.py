@@ -231,7 +231,8 @@ class HomeLayout:
 
     # ------------------------------------------------------------ decisions about patients
     notes = HomeFile(
-        "notes.sqlite", "signed erasures, legal holds, restrictions and corrections", KEPT, ANEW,
+        "notes.sqlite", "signed erasures, legal holds, restrictions and corrections, with keys",
+        KEPT, ANEW,
         NONE, imported=True,
     )  # fmt: skip
     decisions = HomeFile(

@@ -204,7 +204,8 @@ class NoteStore(SqliteStore):
         """Store other signers' keys, each after the digest of its study."""
         insert = "INSERT OR IGNORE INTO study_keys VALUES (?, ?, ?)"
         rows = [(study, key, self.now_s) for study, key in keys]
-        if rows and await self.do(lambda con: con.executemany(insert, rows).rowcount):
+        added = await self.do(lambda con: con.executemany(insert, rows).rowcount)
+        if added:
             self.table.revision = object()  # more notes can be read now
 
     async def save_opened_keys(self) -> None:
