@@ -27,7 +27,7 @@ from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.corrections.disputed_studies import NAMED_STUDIES
 from meshpacs.node.corrections.key_requests import KeyRequests
 from meshpacs.node.corrections.views import CorrectedStudyView, PatientCorrectionView
-from meshpacs.node.outgoing.gate import Locked
+from meshpacs.node.outgoing.gate import Withheld
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.query.naming import exact_values
 from meshpacs.query.query import Query, Row
@@ -213,11 +213,10 @@ class LockedStudies(Component):
         if uids := self._unserved():
             yield Problem(
                 Health.DEGRADED,
-                "This node withholds {count}, because it lacks the key to a correction: "
-                "{studies}{more}.",
+                "This node withholds {count}, because it lacks the key to a correction: {studies}.",
                 "It comes from any clinic that has the study. If none is left, the owner or the "
                 "founder runs `meshpacs correct STUDY_UID --undo`, and corrects the study again.",
-            ).format(**_listed(uids))
+            ).format(count=counted(len(uids), "study", "studies"), studies=_listed(uids))
 
     def notices(self) -> Iterator[Problem]:
         """The other locked studies, which their owners show. For a worker thread."""
@@ -225,17 +224,17 @@ class LockedStudies(Component):
             yield Problem(
                 Health.FINE,
                 "This node withholds its copy of {count} that another clinic has corrected: "
-                "{studies}{more}.",
+                "{studies}.",
                 "Nothing needs to be done. A copy is shown again once this clinic may read the "
                 "corrected patient.",
-            ).format(**_listed(uids))
+            ).format(count=counted(len(uids), "study", "studies"), studies=_listed(uids))
 
     # ------------------------------------------------------------ if no key is left
 
     async def check_unlocked(self, study_uid: str) -> None:
-        """Raise `Locked` for a study here that lacks a key."""
+        """Raise `Withheld` for a study here that lacks a key."""
         if study_uid in await self._context.executor.read(self._here):
-            raise Locked
+            raise Withheld(is_locked=True)
 
     async def withdraw(self, study_uid: str, *, confirmed: bool) -> PatientCorrectionView | None:
         """End the corrections that nobody can read any more; None if the study has none.
@@ -286,10 +285,7 @@ class LockedStudies(Component):
         return is_orphaned and (is_owner or context.is_founder)
 
 
-def _listed(study_uids: list[str]) -> dict[str, str]:
+def _listed(study_uids: list[str]) -> str:
+    first = ", ".join(study_uids[:NAMED_STUDIES])
     further = len(study_uids) - NAMED_STUDIES
-    return {
-        "count": counted(len(study_uids), "study", "studies"),
-        "studies": ", ".join(study_uids[:NAMED_STUDIES]),
-        "more": phrase(" and {n} more", n=further) if further > 0 else "",
-    }
+    return phrase("{uids} and {n} more", uids=first, n=further) if further > 0 else first

@@ -152,9 +152,16 @@ def sending_to(title: str) -> AbstractContextManager[None]:
 class Withheld(NoHolderFound):
     """A rule withholds a study from its recipient, to whom the study appears not to be here."""
 
-    def __init__(self, *, has_own_part: bool = False) -> None:
-        """The message gives no reason, unless the user's own clinic owns a part of the study."""
-        if has_own_part:
+    def __init__(self, *, has_own_part: bool = False, is_locked: bool = False) -> None:
+        """Only a local user is told a reason: that the study is locked, or partly the clinic's."""
+        if is_locked:
+            super().__init__(
+                "This study was corrected, and this node lacks the key to the correction.",
+                "Search for the right patient by family name, given name and birth date. The key "
+                "then comes from a clinic that has the study.",
+                silent=0,
+            )
+        elif has_own_part:
             super().__init__(
                 "Another clinic withholds its part of this study.",
                 "Search by full name and birth date first. `meshpacs export` writes your own part.",
@@ -166,19 +173,6 @@ class Withheld(NoHolderFound):
                 "Search for the patient by family name, given name and birth date first.",
                 silent=0,
             )
-
-
-class Locked(Withheld):
-    """A local user wants a study whose correction this node cannot read."""
-
-    def __init__(self) -> None:
-        NoHolderFound.__init__(
-            self,
-            "This study was corrected, and this node lacks the key to the correction.",
-            "Search for the right patient by family name, given name and birth date. The key then "
-            "comes from a clinic that has the study.",
-            silent=0,
-        )
 
 
 class Gate:
@@ -243,7 +237,7 @@ class Gate:
             if self.wait_for_key is not None:
                 await self.wait_for_key(study_uid)
             if study_uid in self._access.locked:
-                raise Locked
+                raise Withheld(is_locked=True)
         reader = to.node if isinstance(to, OtherMember) else self._access.node
         if study_uid in self._access.misfiled(reader):
             raise Withheld
@@ -275,7 +269,7 @@ class Gate:
         part = await self.check_reader(to, study_uid, or_part=or_part)
         # `check_reader` lets a locked study pass that is not here, but its images may be arriving.
         if self._access is not None and study_uid in self._access.locked and not _is_no_reader(to):
-            raise Locked if isinstance(to, LocalUser) else Withheld
+            raise Withheld(is_locked=isinstance(to, LocalUser))
         if event is not None and isinstance(to, OtherMember) and self.activity is not None:
             self.activity.note_retrieval(to.node, study_uid, prefetch=to.prefetch)
         if event is not None and isinstance(to, OtherMember | CollectionReader) and to.node:

@@ -5,6 +5,7 @@ West owns the study, and Nord, the founder, keeps its copy. Sued has no space fo
 
 import shutil
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
@@ -15,7 +16,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.problems import Health
 from meshpacs.dataset.attributes import PATIENT_NAME, Level, first_text
 from meshpacs.mesh.membership.node_record import NodeRecord
-from meshpacs.mesh.protocol.messages import WantKeys
+from meshpacs.mesh.protocol.messages import ConfirmCopies, WantKeys
 from meshpacs.mesh.signed_notes.study_notes import Act, needs_study_key
 from meshpacs.node import network
 from meshpacs.node.core.init_join import replace_keys
@@ -23,6 +24,8 @@ from meshpacs.node.corrections import locked_studies
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.membership import membership
 from meshpacs.node.outgoing import gate
+from meshpacs.node.replication.statements import statement_of
+from meshpacs.node.signed_notes.sealing import NoteSealing
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.parser import parse_query
 from tests.campaigns.lifecycle.hosts import with_threads
@@ -178,7 +181,7 @@ async def test_an_earlier_reader_is_locked_until_it_names_the_corrected_patient(
         found = await search(sued, *ANNA)
         assert not found.matches
         assert not found.report.has_locked, "its owner answers for it"
-        with pytest.raises(gate.Locked):
+        with pytest.raises(gate.Withheld, match="lacks the key"):
             await retrieved(sued)
         for to in (gate.OtherMember(west.context.node), gate.LinkVisitor()):
             with pytest.raises(gate.Withheld):
@@ -191,6 +194,18 @@ async def test_an_earlier_reader_is_locked_until_it_names_the_corrected_patient(
         with trio.fail_after(1):
             await until(lambda: not is_locked(sued))
         assert b"Quirling^Otto" in await retrieved(sued)
+
+
+async def test_a_locked_holder_does_not_cover_its_absent_owner(tmp_path):
+    async with three_practices(tmp_path) as (_, west, nord, _):
+        owner = west.context.node
+        await until(lambda: statement_of(nord.context, owner))
+        await west.stop()
+        request = ConfirmCopies(((owner, nord.context.roster.record(owner).record.number),))
+        confirm = partial(nord.service._statements.confirm, nord.context.node, request)
+        assert (await confirm()).confirmations[0].holds
+        nord.context.archive.set_locked(STUDY, is_locked=True)
+        assert not (await confirm()).confirmations[0].holds
 
 
 async def test_a_fetch_without_the_key_gives_no_image(tmp_path, monkeypatch):
@@ -401,6 +416,20 @@ async def start_as(node, version, monkeypatch):
         patch.setattr(network, "__version__", version)
         await node.start()
     await trio.sleep(10)
+
+
+async def test_the_first_note_under_a_study_key_ends_the_links_of_older_releases(
+    tmp_path, monkeypatch
+):
+    async with three_practices(tmp_path) as (_, west, nord, sued):
+        await start_as(sued, "0.9.0", monkeypatch)
+        links = partial(nord.context.connections.links_with, sued.context.node)
+        assert links()
+        monkeypatch.setattr(NoteSealing, "_awaited", lambda _: [])  # West has not heard of Sued
+        await correct(west)
+        await until(lambda: not links())
+        await trio.sleep(10)
+        assert not notes(sued)
 
 
 async def test_study_keys_wait_for_the_last_update_and_then_shut_older_releases_out(
