@@ -44,6 +44,7 @@ def _emergency_lines(opened: Json) -> Iterator[str]:
         yield "For an unidentified patient, ask the other clinic for the Study Instance UID."
     if opened["silent"]:
         yield f"No answer from {', '.join(opened['silent'])}."
+        yield "Restricted studies there stay closed. Try again, or telephone the clinic."
 
 
 @node_command()

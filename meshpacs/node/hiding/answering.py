@@ -2,11 +2,12 @@
 
 It keeps nothing of an exchange but its count, and the grant if the name has opened. So it is safe
 for a clinic that never chose to hide: no grant arises without the name, and withheld patients
-take no part.
+take no part. Only an emergency lets restricted ones take part (11.8).
 """
 
 import hashlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from datetime import date
 
 import trio
@@ -20,9 +21,13 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import Level, Record
 from meshpacs.mesh.protocol.codec import pack
 from meshpacs.mesh.protocol.messages import (
+    DeclareEmergency,
+    EmergencyAccess,
+    EmergencyBox,
     NameBoxes,
     Noted,
     OfferedPoints,
+    SeekEmergency,
     SeekPatients,
     SoughtPatient,
 )
@@ -74,6 +79,10 @@ class HiddenAnswers(Component):
     _lost: LostStudies
     _catch_up: Callable[[], Awaitable[None]]
     """Catches up with the signed notes, so that no restriction is missed."""
+    _restricted: Callable[[], Collection[str]]
+    """Returns the studies that emergency access can open. For worker threads."""
+    _open: Callable[[NodeId, DeclareEmergency], Awaitable[EmergencyAccess]]
+    """Answers a request for emergency access."""
 
     def __post_init__(self) -> None:
         self._threads = trio.CapacityLimiter(THREADS)
@@ -82,6 +91,7 @@ class HiddenAnswers(Component):
         self._opened = Cache[bool](MAX_OPENED, GRANT_S, unchanging)
         """The counted messages that have led to a grant, by asker and digest."""
         self._context.requests.serve_opened(SeekPatients, self._serve)
+        self._context.requests.serve_opened(SeekEmergency, self._serve)
 
     # ------------------------------------------------------------ the query
 
@@ -136,20 +146,20 @@ class HiddenAnswers(Component):
             return
         await self._catch_up()
         while True:
-            message = await receive_unless_stalled(link, IDLE_S)
-            if not isinstance(message, SeekPatients):
-                raise PeerFault(f"A {type(message).__name__} came instead of a SeekPatients.")
-            await self._exchange(link, message.patients)
+            match await receive_unless_stalled(link, IDLE_S):
+                case SeekPatients(patients):
+                    await self._exchange(link, patients)
+                case SeekEmergency() as emergency:
+                    await self._exchange_in_emergency(link, emergency)
+                case other:
+                    raise PeerFault(f"A {type(other).__name__} came instead of a SeekPatients.")
 
     async def _exchange(self, link: Link, sought: Sequence[SoughtPatient]) -> None:
         """Run steps 2 and 4. The answers are the same for a hit and a miss."""
-        context = self._context
         asker = link.peer
         if not 0 < len(sought) <= PATIENTS_AT_ONCE:
             raise PeerFault("It has sought too many patients at once, or none.")
-        pair = name_exchange.pair_of(
-            context.stored_identity.mesh, asker=asker, stranger=context.node
-        )
+        pair = self._pair(asker)
         share = share_of_limit(len({patient.group for patient in sought}))
         offers = [await self._offer(pair, asker, patient, share) for patient in sought]
         await link.send(OfferedPoints(tuple(offer.points if offer else b"" for offer in offers)))
@@ -165,6 +175,31 @@ class HiddenAnswers(Component):
                 await self._grant(asker, one, patient)
         await link.send(Noted())
 
+    async def _exchange_in_emergency(self, link: Link, emergency: SeekEmergency) -> None:
+        """Run steps 2 and 4. A miss is answered like a patient who is not restricted."""
+        asker = link.peer
+        pair = self._pair(asker)
+        offer = await self._offer(pair, asker, emergency.sought, 1, emergency)
+        await link.send(OfferedPoints((offer.points if offer else b"",)))
+        if offer is None:
+            return
+        box = await receive_unless_stalled(link, IDLE_S)
+        if not isinstance(box, EmergencyBox):
+            raise PeerFault(f"A {type(box).__name__} came instead of an EmergencyBox.")
+        declaration = await trio.to_thread.run_sync(
+            name_exchange.unlock_emergency, pair, offer, box, limiter=self._threads
+        )
+        answer = EmergencyAccess(())
+        # Refusing an invalid request would tell, without an audit entry, that the box has opened.
+        if declaration is not None and declaration.query.level is Level.STUDY:
+            with suppress(PeerFault):
+                answer = await self._open(asker, declaration)
+        await link.send(answer)
+
+    def _pair(self, asker: NodeId) -> name_exchange.Pair:
+        mesh = self._context.stored_identity.mesh
+        return name_exchange.pair_of(mesh, asker=asker, stranger=self._context.node)
+
     async def _grant(self, asker: NodeId, sought: SoughtPatient, patient: NamedPatient) -> None:
         """A counted message pays for one grant, or its free repetitions could open many."""
         key = asker, _digest(sought)
@@ -173,17 +208,24 @@ class HiddenAnswers(Component):
         await self._access.grant_introduced(asker, patient, is_counted=is_counted)
 
     async def _offer(
-        self, pair: name_exchange.Pair, asker: NodeId, sought: SoughtPatient, share: float
+        self,
+        pair: name_exchange.Pair,
+        asker: NodeId,
+        sought: SoughtPatient,
+        share: float,
+        emergency: SeekEmergency | None = None,
     ) -> Offer | None:
         """Step 2; None if the asker has reached its daily limit, or the group is too large."""
         points = name_exchange.sought_points(sought)
         # A miss counts too, or a member could try all birth dates. A repetition is free.
-        if not await self._access.count_sought(asker, sought.group, _digest(sought), share):
+        if not await self._access.count_sought(
+            asker, sought.group, _digest(sought), share, is_emergency=emergency is not None
+        ):
             return None
         credit_s = CREDIT_S if share < 1 else CREDIT_FOR_ONE_S
         steps = len(points) // name_exchange.SOUGHT_STEP
         await self._pay(asker, steps * OFFERED_STEP, credit_s)  # before the index is read
-        tokens = await self._tokens(asker, sought.group)
+        tokens = await self._tokens(asker, sought.group, emergency)
         if len(tokens) > MAX_OFFERED_POINTS:
             return None
         further = name_exchange.offered_count(tokens) - OFFERED_STEP
@@ -199,22 +241,34 @@ class HiddenAnswers(Component):
         self._paid_s[asker] = paid_s
         await trio.sleep_until(paid_s - credit_s)
 
-    async def _tokens(self, asker: NodeId, group: int) -> set[bytes]:
-        """The tokens of this archive's patients in a group, unless withheld from the asker."""
+    async def _tokens(
+        self, asker: NodeId, group: int, emergency: SeekEmergency | None
+    ) -> set[bytes]:
+        """The tokens of this archive's patients in a group, unless withheld from the asker.
+
+        An emergency adds the restricted patients. One by UID has only its study's token.
+        """
         context = self._context
         withheld = await self._gate.withheld(OtherMember(asker))
         lost = await self._lost.find(Query(Level.STUDY), asker)
         days = name_exchange.days_of(group)
 
         def read() -> set[bytes]:
+            restricted = () if emergency is None else self._restricted()
+
+            def takes_part(uid: str) -> bool:
+                is_withheld = uid in withheld and uid not in restricted
+                return not is_withheld and not self._access.is_blocked(asker, uid)
+
+            if emergency is not None and (uid := emergency.study_uid):
+                is_here = bool(context.archive.indexed_patients([uid])) and takes_part(uid)
+                return {name_exchange.study_token(uid)} if is_here else set()
             patients = context.archive.indexed_patients((), days)
             patients += (_patient_of(uid, record) for uid, record in lost.items())
             return {
                 token
                 for patient in patients
-                if patient.birth_day in days
-                and patient.study_uid not in withheld
-                and not self._access.is_blocked(asker, patient.study_uid)
+                if patient.birth_day in days and takes_part(patient.study_uid)
                 for token in stored_tokens(patient.name, patient.birth_day)
             }
 

@@ -17,7 +17,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, tag_of
 from meshpacs.mesh.protocol.codec import pack, unpack
-from meshpacs.node.hiding.name_exchange import BOX_STEP
+from meshpacs.node.hiding.name_exchange import can_be_offered, padded, unpadded
 from meshpacs.query.matching import Matcher, Predicate, search_level, universal
 from meshpacs.query.naming import BIRTH_DATE, exact_values, named_in
 from meshpacs.query.query import NamedPatient, Query
@@ -45,8 +45,6 @@ DESCRIBING_COLUMNS = ("description", "referrer")
 
 NOBODY = ("00010102",)
 """A birth date that nobody has, as the placeholder that a stranger replaces."""
-
-_LENGTH_BYTES = 4
 
 
 def has_secrets(query: Query) -> bool:
@@ -109,11 +107,20 @@ def named_patients(query: Query) -> tuple[NamedPatient, ...]:
     return () if query.text is not None else tuple(dict.fromkeys(named_in(query)))
 
 
+def emergency_requests(request: Query) -> list[Query]:
+    """A request for emergency access as strangers get it: for each named patient, or by UID.
+
+    One by UID loses its other keys, because any member can claim to have that study.
+    """
+    if patients := list(filter(can_be_offered, named_patients(request))):
+        return [replace(request, named=(patient,)) for patient in patients]
+    uids = exact_values(request, STUDY_INSTANCE_UID)
+    return [Query(request.level, ((STUDY_INSTANCE_UID, uids),))] if len(uids) == 1 else []
+
+
 def envelope_content(origin: NodeId, query: Query) -> bytes:
     """The true query, padded. It has its origin, or a forwarder could send it as its own."""
-    packed = pack(query)
-    content = origin + len(packed).to_bytes(_LENGTH_BYTES) + packed
-    return content + bytes(-len(content) % BOX_STEP)
+    return padded(pack(query), prefix=origin)
 
 
 def seal(content: bytes, public_keys: Iterable[bytes]) -> tuple[bytes, ...]:
@@ -131,7 +138,5 @@ def open_envelope(
         key = bindings.crypto_box_seal_open(envelope[1 + position], public, private)
         content = SecretBox(key).decrypt(envelope[0])
         if content.startswith(origin):
-            rest = content[len(origin) :]
-            length = int.from_bytes(rest[:_LENGTH_BYTES])
-            return replace(unpack(Query, rest[_LENGTH_BYTES:][:length]), hidden=None)
+            return replace(unpack(Query, unpadded(content[len(origin) :])), hidden=None)
     return None

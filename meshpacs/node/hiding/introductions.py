@@ -1,7 +1,7 @@
 """`Introductions`: runs the asker's exchanges of names with strangers (PROTOCOL 5.15).
 
 A patient is *introduced* to a stranger once an exchange about her has ended. The asker does not
-learn whether that stranger has her.
+learn whether that stranger has her. Requests for emergency access use the same exchange (11.8).
 """
 
 import hashlib
@@ -12,16 +12,27 @@ from typing import NamedTuple
 import trio
 
 from meshpacs.common.cache import Cache, unchanging
-from meshpacs.common.errors import PeerFault
+from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import DAY_S, NodeId
-from meshpacs.common.structs import Component, Mutable, field
+from meshpacs.common.members import version_number
+from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
-from meshpacs.mesh.protocol.messages import NameBoxes, Noted, OfferedPoints, SeekPatients
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
+from meshpacs.mesh.protocol.messages import (
+    DeclareEmergency,
+    EmergencyAccess,
+    NameBoxes,
+    Noted,
+    OfferedPoints,
+    SeekEmergency,
+    SeekPatients,
+)
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
-from meshpacs.node.hiding import name_exchange
+from meshpacs.node.hiding import hidden_queries, name_exchange
 from meshpacs.node.hiding.name_exchange import PATIENTS_AT_ONCE
+from meshpacs.query.naming import exact_values
 from meshpacs.query.query import NamedPatient, Status
 
 FRESH_S = 60.0
@@ -32,6 +43,9 @@ EXCHANGE_S = 30.0
 
 MAX_REMEMBERED = 20_000
 """Exchanges that are remembered: those of a day's patients with ten strangers."""
+
+EMERGENCY_BOX_SINCE = (0, 10)
+"""The first release that knows `SeekEmergency`."""
 
 _FAILURES = {
     NoAnswer.SILENT: Status.BUSY,
@@ -193,18 +207,68 @@ class Introductions(Component):
     ) -> list[NamedPatient]:
         """Run steps 1 and 3; return the patients whom the stranger has not refused."""
         context = self._context
-        pair = name_exchange.pair_of(
-            context.stored_identity.mesh, asker=context.node, stranger=link.peer
-        )
+        pair = self._pair(link.peer)
         seek = partial(name_exchange.seek, self._secret, pair, now_s=context.clock.wall_s())
         seekings = await trio.to_thread.run_sync(lambda: list(map(seek, patients)))
         message = SeekPatients(tuple(seeking.sought for seeking in seekings))
         answer = await request(link, message, OfferedPoints)
         if len(answer.points) != len(seekings):
             raise PeerFault("It has not offered points for each sought patient.")
-        offers = [offer for offer in zip(seekings, answer.points, strict=True) if offer[1]]
+        offers = [one for one in zip(seekings, answer.points, patients, strict=True) if one[1]]
         boxes = await trio.to_thread.run_sync(
-            lambda: tuple(name_exchange.lock(pair, seeking, points) for seeking, points in offers)
+            lambda: tuple(name_exchange.lock(pair, *offer) for offer in offers)
         )
         await request(link, NameBoxes(boxes), Noted)
-        return [seeking.patient for seeking, _ in offers]
+        return [patient for _, _, patient in offers]
+
+    def _pair(self, stranger: NodeId) -> name_exchange.Pair:
+        mesh = self._context.stored_identity.mesh
+        return name_exchange.pair_of(mesh, asker=self._context.node, stranger=stranger)
+
+    # ------------------------------------------------------------ emergency access
+
+    async def declare(
+        self, declarations: Sequence[DeclareEmergency], link: Link
+    ) -> list[EmergencyAccess]:
+        """Request emergency access from a stranger, which can read that only if it has the patient.
+
+        A stranger whose release lacks the exchange gets the requests as a partner does, or its
+        restricted studies would be out of reach. Its record decides that, and not its answer, so
+        that no member can claim an old release unnoticed.
+        """
+        fitting = [
+            replace(declaration, query=query)
+            for declaration in declarations
+            for query in hidden_queries.emergency_requests(declaration.query)
+        ]
+        if not fitting:
+            return [EmergencyAccess((), unclear=True)]
+        member = self._context.roster.members().get(link.peer)
+        is_old = member is not None and () < version_number(member.version) < EMERGENCY_BOX_SINCE
+        answers = []
+        for declaration in fitting:
+            if is_old:
+                answers.append(await request(link, declaration, EmergencyAccess))
+            else:
+                answers.append(await self._declare_in_box(declaration, link))
+            # A restricted patient took no part in the last exchange, so the next search needs one.
+            if answers[-1].studies and declaration.query.named:
+                self._ended_s.remove(self._key(link.peer, declaration.query.named[0]))
+        return answers
+
+    async def _declare_in_box(self, declaration: DeclareEmergency, link: Link) -> EmergencyAccess:
+        query = declaration.query
+        pair = self._pair(link.peer)
+        seeking = await trio.to_thread.run_sync(
+            name_exchange.seek_emergency, self._secret, pair, query, self._context.clock.wall_s()
+        )
+        study_uid = "" if query.named else exact_values(query, STUDY_INSTANCE_UID)[0]
+        answer = await request(link, SeekEmergency(seeking.sought, study_uid), OfferedPoints)
+        if len(answer.points) != 1:
+            raise PeerFault("It has not offered points for each sought patient.")
+        if not answer.points[0]:
+            raise Unavailable("The other clinic has refused the request for emergency access.")
+        box = await trio.to_thread.run_sync(
+            name_exchange.lock_emergency, pair, seeking, answer.points[0], declaration
+        )
+        return await request(link, box, EmergencyAccess)

@@ -15,12 +15,15 @@ return an asker's messages to it, or pass them to a third member, and get the na
 
 Whoever only reads the messages can test no guess. A member that takes part can test one patient for
 each point that it sends, so the number of points is limited.
+
+A request for emergency access is the payload of the same exchange (11.8).
 """
 
 import hashlib
 import hmac
 import secrets
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from datetime import date
 from itertools import product
 from typing import NewType
@@ -33,9 +36,11 @@ from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import MeshId, NodeId
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.ages import UNKNOWN_DATE
-from meshpacs.mesh.protocol.messages import NameBox, SoughtPatient
-from meshpacs.query.naming import asked_tokens, birth_day, is_whole
-from meshpacs.query.query import NamedPatient
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
+from meshpacs.mesh.protocol.codec import pack, unpack
+from meshpacs.mesh.protocol.messages import DeclareEmergency, EmergencyBox, NameBox, SoughtPatient
+from meshpacs.query.naming import asked_tokens, birth_day, exact_values, is_whole
+from meshpacs.query.query import NamedPatient, Query
 
 GROUPS = 1024
 """The number of groups of birth dates. Each has about 45 dates since 1900, 2.8 years apart."""
@@ -62,6 +67,8 @@ MAX_OFFERED_POINTS = 1024
 
 MAX_BOX_BYTES = 17 * BOX_STEP + SecretBox.NONCE_SIZE + SecretBox.MACBYTES
 """The longest name of a query in UTF-8, with its birth date."""
+
+_LENGTH_BYTES = 4
 
 Pair = NewType("Pair", bytes)
 
@@ -92,7 +99,6 @@ def days_of(group: int) -> range:
 class Seeking(Frozen):
     """What the asker keeps from step 1 to step 3."""
 
-    patient: NamedPatient
     scalar: bytes
     sought: SoughtPatient
     """The message of step 1."""
@@ -100,31 +106,35 @@ class Seeking(Frozen):
 
 def seek(secret: bytes, pair: Pair, patient: NamedPatient, now_s: int) -> Seeking:
     """Step 1. `secret` is known only to the asker's node."""
-    tokens = asked_tokens(patient)
+    return _seek(secret, pair, group_of(patient), asked_tokens(patient), now_s)
+
+
+def _seek(secret: bytes, pair: Pair, group: int, tokens: list[bytes], now_s: int) -> Seeking:
     period = (now_s // PERIOD_S).to_bytes(8, "big")
     scalar = hmac.digest(secret, pair + period + b"\0".join(tokens), "sha256")
     # The padding follows from the scalar, or a repeated message would differ from the first.
-    for number in range(-len(tokens) % SOUGHT_STEP):
-        tokens.append(hmac.digest(scalar, bytes([number]), "sha256"))
-    points = sorted(_times(scalar, _point(pair, token)) for token in tokens)
-    return Seeking(patient, scalar, SoughtPatient(group_of(patient), b"".join(points)))
+    padding = (hmac.digest(scalar, bytes([n]), "sha256") for n in range(-len(tokens) % SOUGHT_STEP))
+    points = sorted(_times(scalar, _point(pair, token)) for token in (*tokens, *padding))
+    return Seeking(scalar, SoughtPatient(group, b"".join(points)))
 
 
-def lock(pair: Pair, seeking: Seeking, offered: bytes) -> NameBox:
+def lock(pair: Pair, seeking: Seeking, offered: bytes, patient: NamedPatient) -> NameBox:
     """Step 3: put the patient into a box, and mask its key for each offered point.
 
     Raises:
         PeerFault: the points are too many, or one is invalid.
     """
+    content = f"{patient.birth_date}\n{patient.name}".encode(errors="replace")
+    return _lock(pair, seeking, offered, content + bytes(-len(content) % BOX_STEP))
+
+
+def _lock(pair: Pair, seeking: Seeking, offered: bytes, content: bytes) -> NameBox:
     key = secrets.token_bytes(KEY_BYTES)
     masked_keys = [
         _masked(pair, key, _times(seeking.scalar, point))
         for point in _split(offered, OFFERED_STEP, MAX_OFFERED_POINTS)
     ]
-    patient = seeking.patient
-    content = f"{patient.birth_date}\n{patient.name}".encode(errors="replace")
-    padded = content + bytes(-len(content) % BOX_STEP)
-    return NameBox(b"".join(masked_keys), bytes(SecretBox(key).encrypt(padded)))
+    return NameBox(b"".join(masked_keys), bytes(SecretBox(key).encrypt(content)))
 
 
 # ---------------------------------------------------------------- the stranger
@@ -181,6 +191,17 @@ def unlock(pair: Pair, offered: Offer, box: NameBox) -> NamedPatient | None:
     Raises:
         PeerFault: the box is too large, or does not have a key for each offered point.
     """
+    for token, content in _opened(pair, offered, box):
+        birth_date, _, name = content.rstrip(b"\0").decode(errors="replace").partition("\n")
+        patient = NamedPatient(name, birth_date)
+        # Otherwise a member could test for one patient, and be audited for another.
+        if is_whole(patient) and token in asked_tokens(patient):
+            return patient
+    return None
+
+
+def _opened(pair: Pair, offered: Offer, box: NameBox) -> Iterator[tuple[bytes, bytes]]:
+    """Each offered token that opens a box, with the content."""
     if len(box.keys) != len(offered.points) or len(box.box) > MAX_BOX_BYTES:
         raise PeerFault("The box with a name has the wrong size.")
     masked_keys = _split(box.keys, OFFERED_STEP, MAX_OFFERED_POINTS)
@@ -190,15 +211,74 @@ def unlock(pair: Pair, offered: Offer, box: NameBox) -> NamedPatient | None:
             content = SecretBox(_masked(pair, masked_key, shared)).decrypt(box.box)
         except CryptoError:
             continue
-        birth_date, _, name = content.rstrip(b"\0").decode(errors="replace").partition("\n")
-        patient = NamedPatient(name, birth_date)
-        # Otherwise a member could test for one patient, and be audited for another.
-        if is_whole(patient) and token in asked_tokens(patient):
-            return patient
+        yield token, content
+
+
+# ---------------------------------------------------------------- emergency access
+
+
+def study_token(study_uid: str) -> bytes:
+    """The token of a request by UID. Those of names begin with a digit."""
+    return f"study {study_uid}".encode(errors="replace")
+
+
+def _requested_tokens(request: Query) -> list[bytes]:
+    """The tokens of the patient in a request's `named`, or else that of its study."""
+    if request.named:
+        return asked_tokens(request.named[0]) if is_whole(request.named[0]) else []
+    uids = exact_values(request, STUDY_INSTANCE_UID)
+    return [study_token(uids[0])] if len(uids) == 1 else []
+
+
+def seek_emergency(secret: bytes, pair: Pair, request: Query, now_s: int) -> Seeking:
+    """Step 1 for one of the `hidden_queries.emergency_requests`."""
+    group = group_of(request.named[0]) if request.named else 0
+    return _seek(secret, pair, group, _requested_tokens(request), now_s)
+
+
+def lock_emergency(
+    pair: Pair, seeking: Seeking, offered: bytes, declaration: DeclareEmergency
+) -> EmergencyBox:
+    """Step 3. The box has only a key, because the stranger tries it many times.
+
+    Raises:
+        PeerFault: the points are too many, or one is invalid.
+    """
+    key = secrets.token_bytes(KEY_BYTES)
+    encrypted = SecretBox(key).encrypt(padded(pack(declaration)))
+    return EmergencyBox(_lock(pair, seeking, offered, key), bytes(encrypted))
+
+
+def unlock_emergency(pair: Pair, offered: Offer, box: EmergencyBox) -> DeclareEmergency | None:
+    """Step 4: the request in the box, if one of the offered tokens is its patient's or study's.
+
+    An invalid request is no fault, since that would tell its sender that the box has opened.
+
+    Raises:
+        PeerFault: the box is too large, or does not have a key for each offered point.
+    """
+    for token, key in _opened(pair, offered, box.key):
+        with suppress(CryptoError, PeerFault):
+            content = unpadded(SecretBox(key).decrypt(box.declaration))
+            declaration = unpack(DeclareEmergency, content)
+            if token in _requested_tokens(declaration.query):
+                return declaration
+        break  # each try decrypts the whole request
     return None
 
 
 # ---------------------------------------------------------------- the primitives
+
+
+def padded(content: bytes, prefix: bytes = b"") -> bytes:
+    """The prefix, the length of the content and the content, with zeros up to a `BOX_STEP`."""
+    whole = prefix + len(content).to_bytes(_LENGTH_BYTES) + content
+    return whole + bytes(-len(whole) % BOX_STEP)
+
+
+def unpadded(data: bytes) -> bytes:
+    """The content of what `padded` has returned, once the prefix is removed."""
+    return data[_LENGTH_BYTES:][: int.from_bytes(data[:_LENGTH_BYTES])]
 
 
 def _point(pair: Pair, token: bytes) -> bytes:

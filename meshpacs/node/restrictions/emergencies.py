@@ -5,8 +5,7 @@ does not pass the studies on, and removes them after a day.
 """
 
 import time
-from collections.abc import Collection, Iterator, Sequence
-from functools import partial
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from math import inf
 
 import trio
@@ -90,6 +89,8 @@ class Emergencies(Component):
     _audit: AuditLog
     _access: ReadAccess
     _gate: Gate
+    _ask_stranger: Callable[[Sequence[DeclareEmergency], Link], Awaitable[list[EmergencyAccess]]]
+    """Sends requests that only a member with their patient can read (PROTOCOL 5.15)."""
 
     def __post_init__(self) -> None:
         self._context.requests.serve(DeclareEmergency, self.answer)
@@ -136,7 +137,13 @@ class Emergencies(Component):
             await self._grant(self._context.node, query, user, reason)
         messages = [DeclareEmergency(query, reason, user) for query in requests]
         nodes = self._context.other_archives()
-        ask = partial(_ask, messages)
+        strangers = self._context.strangers()
+
+        async def ask(link: Link) -> list[EmergencyAccess]:
+            if link.peer in strangers:
+                return _checked(await self._ask_stranger(messages, link))
+            return _checked([await request(link, one, EmergencyAccess) for one in messages])
+
         found = await ask_members(
             self._context.connections, nodes, ask, ANSWER_S, "emergency_unheard"
         )
@@ -149,8 +156,7 @@ class Emergencies(Component):
             await self._restrictions.change(lambda now: _borrow(now, studies, until_s))
             await self._erasures.erased_copies.apply()  # a copy that was hidden here is shown again
         self._audit.note(Event.CHANGED, detail=f"emergency: {reason}")
-        # Versions that do not know the request restrict nobody.
-        silent = (node for node in nodes if found[node] in (NoAnswer.SILENT, NoAnswer.FAULTY))
+        silent = (node for node in nodes if isinstance(found[node], NoAnswer))
         return EmergencyView(
             studies=len(studies),
             until_us=until_s * SECOND if studies else 0,
@@ -268,8 +274,7 @@ class Emergencies(Component):
             ).format(person=person, at=at)
 
 
-async def _ask(messages: Sequence[DeclareEmergency], link: Link) -> list[EmergencyAccess]:
-    answers = [await request(link, message, EmergencyAccess) for message in messages]
+def _checked(answers: list[EmergencyAccess]) -> list[EmergencyAccess]:
     for answer in answers:
         if len(answer.studies) > MAX_STUDIES or not all(map(is_uid, answer.studies)):
             raise PeerFault(

@@ -253,7 +253,7 @@ async def exchange_by_hand(asker, stranger, patient=HER):
     seeking = name_exchange.seek(bytes(32), pair, patient, 0)
     async with context.connections.requests(stranger.context.node) as link:
         (points,) = (await request(link, SeekPatients((seeking.sought,)), OfferedPoints)).points
-        box = name_exchange.lock(pair, seeking, points)
+        box = name_exchange.lock(pair, seeking, points, patient)
         return len(points), await request(link, NameBoxes((box,)), Noted)
 
 
@@ -378,8 +378,8 @@ async def test_one_counted_message_opens_one_patient(clinics, monkeypatch):
     both = HER._replace(name="Muster^Anna Ida")
     seek = name_exchange.seek
 
-    def seek_both(secret, pair, patient, now_s):
-        return replace(seek(secret, pair, both, now_s), patient=patient)
+    def seek_both(secret, pair, _patient, now_s):
+        return seek(secret, pair, both, now_s)
 
     monkeypatch.setattr(name_exchange, "seek", seek_both)
     await exchange_by_hand(north, south)

@@ -6,12 +6,12 @@ from pathlib import Path
 import pytest
 
 from meshpacs.common.errors import PeerFault
-from meshpacs.common.structs import replace
-from meshpacs.mesh.protocol.messages import NameBox, SoughtPatient
+from meshpacs.dataset.attributes import Level
+from meshpacs.mesh.protocol.messages import DeclareEmergency, NameBox, SoughtPatient
 from meshpacs.node.hiding import name_exchange as exchange
 from meshpacs.node.hiding.name_exchange import PERIOD_S, lock, offer, pair_of, seek, unlock
 from meshpacs.query.naming import birth_day, stored_tokens
-from meshpacs.query.query import NamedPatient
+from meshpacs.query.query import NamedPatient, Query
 
 MESH, NORTH, SOUTH, WEST, SECRET = (bytes([number]) * 32 for number in range(1, 6))
 TO_SOUTH = pair_of(MESH, asker=NORTH, stranger=SOUTH)
@@ -24,7 +24,7 @@ HAS_EVA = stored_tokens("Muster^Eva", birth_day(EVA.birth_date))
 def run(at_asker, at_stranger, tokens, boxed=EVA):
     seeking = seek(SECRET, at_asker, EVA, 0)
     offered = offer(at_stranger, seeking.sought, tokens)
-    box = lock(at_asker, replace(seeking, patient=boxed), offered.points)
+    box = lock(at_asker, seeking, offered.points, boxed)
     return unlock(at_stranger, offered, box)
 
 
@@ -63,7 +63,7 @@ def test_sizes_hide_the_length_of_a_name_and_the_number_of_patients():
     def sizes(patient, tokens):
         seeking = seek(SECRET, TO_SOUTH, patient, 0)
         offered = offer(TO_SOUTH, seeking.sought, tokens)
-        box = lock(TO_SOUTH, seeking, offered.points)
+        box = lock(TO_SOUTH, seeking, offered.points, patient)
         return len(seeking.sought.points), len(offered.points), len(box.keys), len(box.box)
 
     assert sizes(EVA, HAS_EVA) == sizes(INA, set()) == (256, 512, 512, 296)
@@ -75,7 +75,7 @@ def test_the_longest_name_fits():
     tokens = stored_tokens(patient.name, birth_day(patient.birth_date))
     seeking = seek(SECRET, TO_SOUTH, patient, 0)
     offered = offer(TO_SOUTH, seeking.sought, tokens)
-    assert unlock(TO_SOUTH, offered, lock(TO_SOUTH, seeking, offered.points)) == patient
+    assert unlock(TO_SOUTH, offered, lock(TO_SOUTH, seeking, offered.points, patient)) == patient
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_invalid_points_of_the_asker_are_a_fault(sought):
 @pytest.mark.parametrize("points", [bytes(512), b"\x09" * 32, b"\x09" * 32 * 1040], ids=len)
 def test_invalid_points_of_the_stranger_are_a_fault(points):
     with pytest.raises(PeerFault):
-        lock(TO_SOUTH, seek(SECRET, TO_SOUTH, EVA, 0), points)
+        lock(TO_SOUTH, seek(SECRET, TO_SOUTH, EVA, 0), points, EVA)
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_the_protocol_has_the_test_vectors(monkeypatch):
     (token,) = HAS_EVA
     offered = offer(TO_SOUTH, seeking.sought, HAS_EVA)
     position = 32 * offered.tokens.index(token)
-    box = lock(TO_SOUTH, seeking, offered.points)
+    box = lock(TO_SOUTH, seeking, offered.points, EVA)
     vectors = {
         "a": seeking.scalar,
         "P(s)": exchange._point(TO_SOUTH, token),
@@ -133,3 +133,24 @@ def test_the_protocol_has_the_test_vectors(monkeypatch):
     rows = [f"| {name} | `{value.hex()}` |" for name, value in vectors.items()]
     assert f"`{token.decode()}`" in text
     assert "\n".join(rows) in text
+
+
+def request_about(patient):
+    return Query(Level.STUDY, (), named=(patient,))
+
+
+def run_emergency(tokens, sought=EVA, boxed=EVA):
+    """The reason that the stranger reads, if any."""
+    seeking = exchange.seek_emergency(SECRET, TO_SOUTH, request_about(sought), 0)
+    offered = offer(TO_SOUTH, seeking.sought, tokens)
+    declaration = DeclareEmergency(request_about(boxed), "overdose", "dora")
+    box = exchange.lock_emergency(TO_SOUTH, seeking, offered.points, declaration)
+    assert (b"overdose" in box.declaration, len(box.declaration)) == (False, 296)
+    opened = exchange.unlock_emergency(TO_SOUTH, offered, box)
+    return opened and opened.reason
+
+
+def test_an_emergency_is_read_only_with_the_token_of_its_own_patient():
+    assert run_emergency(HAS_EVA) == "overdose"
+    assert run_emergency(HAS_EVA, sought=INA, boxed=INA) is None
+    assert run_emergency(HAS_EVA, boxed=INA) is None

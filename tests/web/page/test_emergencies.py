@@ -55,3 +55,16 @@ async def test_a_search_for_an_unidentified_patient_says_which_value_is_a_placeh
         ):
             address = (await person.post("/studies", {"text": text})).headers["location"]
             assert said in (await person.get(address.replace("?", "/found?"))).body.decode()
+
+
+async def test_a_clinic_that_has_not_answered_the_emergency_is_named(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        await nord.stop()
+        (tmp_path / "web").mkdir()
+        person = Browser(sued.service, tmp_path / "web", UserRole.VIEWER)
+        await person.sign_in()
+        address = (await person.post("/studies", {"text": "anna muster"})).headers["location"]
+        answer = await person.post(address.replace("?", "/emergency?"), {"reason": "unconscious"})
+        assert "there is no answer from Nord" in answer.body.decode()

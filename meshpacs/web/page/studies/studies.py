@@ -12,7 +12,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp
 
 from meshpacs.common.acting_user import acting_user
-from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS
 from meshpacs.common.structs import Frozen, replace
@@ -202,6 +202,11 @@ class Studies(Views):
                 "Search by family name, given name and birth date. For an unidentified patient, "
                 "ask that clinic to send the study.",
             )
+        if opened.silent and not opened.studies:
+            raise Unavailable(
+                "No restricted study was opened, and there is no answer from {clinics}.",
+                "Try again, or telephone the clinic.",
+            ).format(clinics=", ".join(opened.silent))
         return _show(request, search)
 
     @post("/studies/kept")
