@@ -76,24 +76,6 @@ MAY_STAY = {
     ),
 }
 
-THIRD_PRACTICE_LEARNS = {
-    "the search, the user and the reason of an emergency access": (
-        "control * message DeclareEmergency",
-    ),
-    "the old and new name, Patient ID and birth date of a corrected or merged study": (
-        "corrected * note correct",
-        "merged * note correct",
-    ),
-    "the Patient ID of a study that is restricted or opted out of research": (
-        "* id note restrict",
-        "* id note opt-out",
-    ),
-}
-"""What a practice learns that has no study of a patient, in the words of docs/security.md.
-
-These lines have no clinic.
-"""
-
 NOT_PLANTED = {
     "It only leads to the viewer, and needs a request that has not been answered yet.": (
         "GET /display/{name}",

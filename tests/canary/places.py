@@ -83,6 +83,18 @@ def found_by_c_find(clinic):
     association.release()
 
 
+def search_by_c_find(clinic, searches):
+    """Send each search, given by its keys, for studies and to the worklist."""
+    viewer = AE("VIEWER")
+    for model in (STUDY_ROOT_FIND, MODALITY_WORKLIST_FIND):
+        viewer.add_requested_context(model, EXPLICIT_LITTLE)
+    association = viewer.associate("127.0.0.1", clinic.ports["dicom"], ae_title="MESHPACS")
+    for keys in searches:
+        list(association.send_c_find(data_set(**keys, QueryRetrieveLevel="STUDY"), STUDY_ROOT_FIND))
+        list(association.send_c_find(data_set(**keys), MODALITY_WORKLIST_FIND))
+    association.release()
+
+
 def as_workstation(clinic, patient_id):
     """What an AE with `--local-ids` finds and retrieves for a Patient ID."""
     viewer, received = AE("DESK"), []

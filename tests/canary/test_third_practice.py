@@ -1,4 +1,4 @@
-"""A practice that treats none of the canary's patients learns only what docs/security.md lists.
+"""A practice that treats none of the canary's patients finds no name, ID or birth date.
 
 West is searched as its administrator could: its files, each message that it has decrypted, and the
 signed notes that it can open with the UIDs of the studies.
@@ -26,9 +26,7 @@ from meshpacs.query.query import NamedPatient
 from testbed.nodes import ending
 from tests.canary import patients, places, recording_node
 from tests.canary.clinics import Clinic, two_clinics, wait_until
-from tests.canary.exceptions import THIRD_PRACTICE_LEARNS
 from tests.canary.patients import CONTROL, CORRECTED, MERGED, RESTRICTED, Patient
-from tests.canary.test_canary import is_listed
 from tests.features.research.collections.lab import ct
 
 UNSOUGHT = Patient("unsought", 7)
@@ -36,7 +34,14 @@ UNSOUGHT = Patient("unsought", 7)
 
 PATIENTS = CONTROL, CORRECTED, MERGED, RESTRICTED, UNSOUGHT
 
-HIDING_PLACES = {"message SeekPatients", "message NameBoxes", "hidden part of a query", "envelope"}
+PRIORS = {number: f"1.2.826.0.1.{number}" for number in (11, 12)}
+"""The UIDs of South's own studies of `CONTROL`."""
+
+HIDING_PLACES = {
+    *(f"message {kind}" for kind in ("SeekPatients", "NameBoxes", "EmergencyBox")),
+    "hidden part of a query",
+    "envelope",
+}
 """What a stranger receives only from a practice that hides its patients from it."""
 
 
@@ -86,7 +91,7 @@ class RecordingClinic(Clinic):
         with closing(sqlite3.connect(home.notes)) as con:
             for (packed,) in con.execute("SELECT signed FROM notes"):
                 note = stored_note(packed, by_founder=False).note
-                for uid in ("", *(each.study for each in PATIENTS)):
+                for uid in ("", *PRIORS.values(), *(each.study for each in PATIENTS)):
                     yield f"note {note.act}", unseal(key, uid, note.sealed) or b""
 
 
@@ -96,14 +101,12 @@ def marks(patient):
     yield from ((kind, mark.encode()) for kind, mark in patient.marks.items())
     for each in (*words.split(), digest(day, f"{patient.id} {patient.name}")):
         yield from (("digest", each.encode()), ("digest", bytes.fromhex(each)))
+    for born in (patient.born, f"{patient.born[:4]}-02-03"):
+        yield "born", born.encode()
 
 
-def birth_date(patient):
-    yield "born", patient.born.encode()
-
-
-def finds(contents, marks_of=marks):
-    sought = [(f"{each.fate} {kind}", m.lower()) for each in PATIENTS for kind, m in marks_of(each)]
+def finds(contents):
+    sought = [(f"{each.fate} {kind}", m.lower()) for each in PATIENTS for kind, m in marks(each)]
     lowered = {(place, data.lower()) for place, data in contents}
     return {f"{what} {place}" for place, data in lowered for what, mark in sought if mark in data}
 
@@ -124,21 +127,110 @@ def turn_page(clinic, patient):
     page(clinic, f"/studies/found?{search}")
 
 
-def treat_and_decide(north, south):
+def search_by_each_way(clinic, patient):
+    name, born, number = patient.name, patient.born, patient.id
+    searches = [
+        {"PatientName": name, "PatientBirthDate": born},
+        {"PatientName": f"{patient.marks['name']}*"},
+        {"PatientBirthDate": f"{born}-{born}"},
+        {"PatientID": number, "IssuerOfPatientID": "NORTH"},
+        {"PatientID": number, "StudyInstanceUID": patient.study},
+        {"PatientID": number, "StudyDescription": patient.marks["text"]},
+    ]
+    places.search_by_c_find(clinic, searches)
+    for keys in searches:
+        assert clinic.request("GET", f"/dicomweb/studies?{urlencode(keys)}&limit=5")[0] < 300
+        clinic.post("/v1/find", keys=[f"{key}={value}" for key, value in keys.items()], whole=True)
+    clinic.post("/v1/find", keys=[f"PatientID={number}"], level="SERIES")
+    clinic.post("/v1/find", all_text=f"{patient.marks['name']} {patient.marks['text']}")
+    for text in (typed(patient), patient.marks["name"], number, f"{number}1", f"{number}^^^NORTH"):
+        clinic.post("/v1/find", text=text)
+        page(clinic, page(clinic, "/studies", text=text).replace("?", "/found?"))
+    link = {"requestType": "PATIENT", "patientID": f"{number}^^^NORTH", "patientName": name}
+    clinic.request("GET", page(clinic, f"/IHEInvokeImageDisplay?{urlencode(link)}"))
+    places.as_workstation(clinic, number)
+    page(clinic, "/scheduled/new/patient", patient_id=number)
+    clinic.post("/v1/patients/check", patient_id=number, patient_name=name, birth_date=born)
+
+
+def typed(patient):
+    return f"Eva {patient.marks['name']} {patient.born[:4]}-02-03"
+
+
+def bring_a_prior(north, south):
+    """South receives studies of North's patient under its own ID, by each way in, and links her."""
+    number = f"{CONTROL.id}s"
+    attributes = CONTROL.attributes | {"PatientID": number}
+    by_api, by_page = (ct(study, "", **attributes) for study in PRIORS)
+    prior = PRIORS[11]
+    described = {"study_uid": prior, "number": number, "issuer": "", "institution": ""}
+    described |= {"patient_name": CONTROL.name, "birth_date": CONTROL.born}
+    south.post("/v1/import/check", study=described)
+    south.post("/v1/store", by_api, "application/dicom")
+    form = south.post("/upload/file", by_page, "application/dicom")["ask"]
+    kept = form.partition('name="patient" value="')[2].partition('"')[0]
+    answer = json.loads(page(south, "/upload/answer", patient=kept, whose="ours"))
+    south.post(f"/upload/file?answers={answer['answer']}", by_page, "application/dicom")
+    south.post("/v1/patients/priors", study_uid=prior)
+    north.post("/v1/patients/priors", study_uid=CONTROL.study)
+    for decision in ("confirm", "undo"):
+        pair = [prior, CONTROL.study]
+        south.post("/v1/patients/match", study_uids=pair, by="doctor", decision=decision)
+    numbers = [number, f"{CONTROL.id}^^^NORTH"]
+    south.post("/v1/patients/link", numbers=numbers, by="doctor", confirmed=True)
+    page(south, f"/timeline/{prior}")
+    assert south.request("POST", "/v1/export/medium", json.dumps({"patient": number}))[0] == 200
+    south.post("/v1/patients/unlink", number=number, by="doctor")
+
+
+def declare_emergencies(clinic, patient):
+    """By name, by Patient ID, on the page and by UID."""
+    reason = patient.marks["text"]
+    by_name = [f"PatientName={patient.name}", f"PatientBirthDate={patient.born}"]
+    assert clinic.post("/v1/find", keys=by_name, emergency=reason)["matches"]
+    clinic.post("/v1/find", keys=[f"PatientID={patient.id}"], emergency=reason)
+    search = page(clinic, "/studies", text=typed(patient))
+    page(clinic, search.replace("?", "/emergency?"), reason=reason)
+    clinic.post("/v1/fetch", study_uid=patient.study, emergency=reason)
+
+
+def look_around(west, planted):
+    """West uses each route with the UIDs, which are no secret among members."""
+    list(places.answers(west, planted))
+    list(places.found_by_c_find(west))
+    for patient in (CONTROL, RESTRICTED):
+        west.get(f"/v1/access?study={patient.study}&everywhere=")
+        west.request("POST", "/v1/fetch", json.dumps({"study_uid": patient.study}))
+
+
+def treat_and_decide(north, south, west):
     planted = patients.plant(CONTROL, north, south)
     for patient in (CORRECTED, MERGED, RESTRICTED):
         patients.plant(patient, north, south)
+    bring_a_prior(north, south)
     for clinic in (north, south):
+        clinic.say("dicom", "ae", "add", "DESK", "127.0.0.1", "--local-ids")
         list(places.answers(clinic, planted))
+        search_by_each_way(clinic, CONTROL)
+        clinic.post("/v1/kept", keys=[f"PatientID={CONTROL.id}"])
+        unknown = f"{CONTROL.id}0"
+        for about in (f"patient={CONTROL.id}", f"patient={unknown}", f"study={CONTROL.study}"):
+            clinic.get(f"/v1/access?{about}&everywhere=")
     turn_page(north, CONTROL)
-    keys = [f"PatientName={CONTROL.name}", f"PatientBirthDate={CONTROL.born}"]
-    south.post("/v1/find", keys=keys, emergency=CONTROL.marks["text"])
-    north.get(f"/v1/access?patient={CONTROL.id}&everywhere=")
+    north.post("/v1/patients/consent", patient=CONTROL.id)
+    north.post("/v1/hold", study_uid=CONTROL.study)
     north.post("/v1/patients/opt-out", patient=CONTROL.id)
-    north.post("/v1/correct", study_uid=CORRECTED.study, name="Other, Otto", confirmed=True)
+    other = {"name": f"{CORRECTED.marks['name']}s^Otto", "number": f"{CORRECTED.id}2"}
+    north.post("/v1/correct", study_uid=CORRECTED.study, **other, confirmed=True)
     north.post("/v1/restrict", patient=RESTRICTED.id)
+    search_by_each_way(north, RESTRICTED)
+    declare_emergencies(south, RESTRICTED)
     patients.merge(MERGED, north)
     north.post("/v1/erase", study_uid=MERGED.study, reason="requested", confirmed=True)
+    for clinic in (north, south):
+        clinic.post("/v1/own-studies")
+        clinic.post("/v1/health/acknowledge")
+    look_around(west, planted)
 
 
 def decide_without_a_search(north):
@@ -172,7 +264,7 @@ def work_beside_west(tmp_path):
             clinic.say("config", "set", *lists)
             clinic.post("/v1/config/reload")
         wait_until(lambda: str(west.get("/v1/peers")).count("'linked'") == 2)
-        treat_and_decide(north, south)
+        treat_and_decide(north, south, west)
         decide_without_a_search(north)
         wait_until(lambda: "requested" in str(west.get(f"/v1/erasures?study_uid={UNSOUGHT.study}")))
         north.get("/v1/health")
@@ -181,23 +273,17 @@ def work_beside_west(tmp_path):
     return north, west
 
 
-def assert_only_and_all(found, exceptions):
-    assert not {each for each in found if each.startswith("unsought name")}
-    assert not {each for each in found if not is_listed(each, exceptions)}
-    for what, patterns in exceptions.items():
-        assert any(is_listed(each, {what: patterns}) for each in found), f"not found: {what}"
-
-
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.timeout(600)
-def test_an_uninvolved_practice_learns_only_the_exceptions(tmp_path):
+def test_an_uninvolved_practice_learns_no_patient(tmp_path):
     north, west = work_beside_west(tmp_path)
-    contents = [*places.files(west), *west.decrypted(), *west.notes()]
+    contents = [*places.files(west), *west.decrypted()]
     assert {place for place, _ in contents} >= HIDING_PLACES
     assert not any(data for place, data in contents if place == "envelope")
     reports = {decode(data) for place, data in west.decrypted() if place == "message HealthReport"}
     assert any(each.health and each.health.problems for each in reports)
     assert {each for each in reports if not each.is_shared} == {HealthReport(is_shared=False)}
     assert "control digest file grants.sqlite" in finds(places.files(north))
-    assert_only_and_all(finds(contents) | finds(contents, birth_date), THIRD_PRACTICE_LEARNS)
+    assert not finds(contents)
+    assert not finds(west.notes())
