@@ -93,7 +93,8 @@ async def test_a_blocked_clinic_finds_no_token(clinics, told, keys):
 
 async def test_the_search_before_the_emergency_does_not_hide_the_opened_study(clinics):
     north, south, east = clinics
-    await south.service.change_settings({"readers.browse": ("North",)})
+    for node in (south, east):  # so the request itself leaves no grant at South
+        await node.service.change_settings({"readers.browse": ("North",)})
     await settle(north, south, east)
     assert not await listed(north, *ANNA)
     await declare(north, *ANNA)
