@@ -47,6 +47,11 @@ BEFORE_0_7_0 = (
     "DELETE FROM lost_studies WHERE study_uid NOT IN (SELECT study_uid FROM losses)",
 )
 
+BEFORE_0_10_0 = (
+    # It ended a study's mark for any image. `end_mark_for` now leaves out screen captures.
+    "DROP TRIGGER IF EXISTS need_renewed",
+)
+
 
 def complete_archive_index(home: Home) -> None:
     try:
@@ -81,7 +86,8 @@ def _complete(tx: IndexTransaction) -> None:
         _complete_oldest_tables(con, facts)
     _add_patient_alternatives(con)
     con.execute("DROP TRIGGER IF EXISTS need_renewed")  # it has ended marks for screen captures
-    con.execute(MARK_FORMAT)
+    for statement in (*BEFORE_0_10_0, MARK_FORMAT):
+        con.execute(statement)
 
 
 def _complete_oldest_tables(con: sqlite3.Connection, facts: set[str]) -> None:

@@ -5,11 +5,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import write_durably
 from meshpacs.common.json_file import JsonFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.dismissals import StoredDismissals
+from meshpacs.upgrades.databases import select, tables
 from meshpacs.web.viewer_package import TESTED
 
 
@@ -31,8 +31,10 @@ def drop_alerts_without_key(home: Home) -> None:
 def note_time_of_update(home: Home) -> None:
     """Releases up to 0.9.0 let items leave *To do*. Those that come back are listed as one."""
     if home.needs_upgrade and not home.dismissed_items.exists():
+        last = "SELECT arrived_us + 1 FROM instances WHERE own ORDER BY instance DESC LIMIT 1"
+        arrivals = select(home.index, last) if "instances" in tables(home.index) else ()
         file = JsonFile(home.dismissed_items, StoredDismissals)
-        file.write(StoredDismissals(updated_us=wall_us()))
+        file.write(StoredDismissals(updated_us=max(arrivals, default=0)))
 
 
 def _read(path: Path, kind: type) -> Any:

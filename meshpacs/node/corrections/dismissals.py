@@ -19,7 +19,7 @@ from meshpacs.node.core.home import Home
 class StoredDismissals(Frozen):
     keys: frozenset[str] = frozenset()
     updated_us: Micros = 0
-    """When this home was updated from a release whose items expired; 0 if it never had one."""
+    """Studies that arrived before this time were received by a release whose items expired."""
 
 
 def key_of(*shown: object) -> str:

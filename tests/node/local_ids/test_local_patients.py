@@ -171,7 +171,7 @@ async def test_the_page_and_a_workstation_list_confirmed_priors_and_no_stranger(
             assert studies == {"1.1", "1.2"}
             assert "Another patient also has this Patient ID" in state
         studies, state, switch = await shown(await user.post(switch))
-        assert (studies, "These are other people" in state) == ({"1.3"}, True)
+        assert (studies, "These are strangers" in state) == ({"1.3"}, True)
         assert (await shown(await user.post(switch, {"back": "1"})))[0] == {"1.1", "1.2"}
         assert (await shown(await user.post("/studies", {"text": "W77"})))[0] == {"1.4"}
         assert (await shown(await user.post("/studies", {"text": "7 5.5.1955"})))[0] == {"1.3"}
