@@ -119,6 +119,8 @@ async def _use_parts_of_the_daemon(node):
     for file in (service.clinics._file, service.health_sharing._file):
         file.write(file.now)
     service.handovers._acknowledged.write((bytes(32),))
+    await service.gaps._write({})
+    await service.corrections.dismissals.add(["key"])
     service.activity.note_retrieval(bytes(32), STUDY, prefetch=False)
     await service.activity.worker.catch_up()
     await service.results.outbox.add(Channel.HL7, "1.2", "", 0)
