@@ -97,7 +97,7 @@ def test_five_studies_are_read_without_the_list_while_things_happen(clinics, doc
     expect(page.locator(".series button:has(mark)")).to_contain_text("contrast")
     expect(page.locator("[data-part=unread]")).to_contain_text("does not cover: 2")
     letter = doctor(f"/images/{studies[0].uid}/reports/print")
-    expect(letter.locator(".letter .notice")).to_contain_text("Further images")
+    expect(letter.locator(".letter .notice")).to_contain_text("Further or replaced images")
     letter.close()
     sign()
     expect(page.locator("#report-problem")).to_contain_text("A series has new images")

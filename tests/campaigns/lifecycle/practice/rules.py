@@ -70,6 +70,12 @@ async def _check_reports(world, number, study, waiting):
             f"text {exam}.{each.number}" for each in (*decided, *own[-1:]) if each.kind != "W"
         }
         is_reported |= any(each.kind != "W" for each in decided)
+    # A new order reopens a reported study. A later report ends that only if it is not outdated.
+    kinds = [each.kind for each in world.delivered if each.exam in exams]
+    may_be_reopened = any(
+        kind == "NW" and (study.is_signed or {"F", "C"} & {*kinds[:at]})
+        for at, kind in enumerate(kinds)
+    )
     for clinic in world.running:
         with on(clinic.host):
             try:
@@ -89,6 +95,5 @@ async def _check_reports(world, number, study, waiting):
             states = [
                 e.reported for e in listed.matches if (study_uid(number),) in e.record.values()
             ]
-            world.require(
-                Rule.VERSIONS, states == [is_reported], f"{clinic} lists {number} as {states}"
-            )
+            is_right = states == [is_reported] or (may_be_reopened and states == [False])
+            world.require(Rule.VERSIONS, is_right, f"{clinic} lists {number} as {states}")
