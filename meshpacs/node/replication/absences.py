@@ -226,7 +226,7 @@ class Absences(Component):
                 what = self._covered(member, coverage, stated[node])
                 return Absence(what, covered=True, percent=0)
             what = phrase("Emergency access cannot reach {name}'s restricted studies.", name=name)
-            return Absence(what, until_us=back_s * SECOND)
+            return Absence(what, until_us=back_s * SECOND, only_restricted=True)
         back = ""
         if back_s:
             back = phrase("{name} is expected back by {time}.", name=name, time=self._time(back_s))

@@ -100,6 +100,7 @@ class Gaps(Component):
             for member in report.asked
             if member.is_missing
             and member.node != self._context.node
+            and not (member.absence and member.absence.only_restricted)
             and not self._may_be_late(member, report)
         ]
 

@@ -121,6 +121,7 @@ async def test_a_covered_late_or_withholding_member_is_no_gap(clinics, monkeypat
     assert await gaps.absent(report) == [absent.node]
     assert await gaps.absent(with_member(status=Status.FAILED)) == [absent.node]
     assert await gaps.absent(with_member(absence=Absence("", covered=True))) == []
+    assert await gaps.absent(with_member(absence=Absence("", only_restricted=True))) == []
     assert await gaps.absent(with_member(status=Status.BUSY)) == []
     for is_named, expected in (False, []), (True, [absent.node]):
         limits = ReaderLimits((absent.node,), (), is_named)
