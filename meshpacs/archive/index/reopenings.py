@@ -79,7 +79,7 @@ def note_request(
     """
     rows = con.execute(
         "SELECT DISTINCT study_uid FROM studies t"  # noqa: S608
-        f" WHERE (study_uid = ?1 OR accession = ?2 AND +patient_id = ?3) AND {owned}",
+        f" WHERE (study_uid = ?1 OR accession = nullif(?2, '') AND +patient_id = ?3) AND {owned}",
         request,
     )
     uids = [uid for (uid,) in rows]

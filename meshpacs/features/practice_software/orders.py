@@ -147,7 +147,10 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
     )  # fmt: skip
     # Told first, so that a message which is repeated after a crash is still new.
     if not known and mention.intent is Intent.NEW and mention.received_s is None:
-        request = StudyRequest(study_uid, entry.accession, entry.patient.number)
+        # A further procedure with a UID of its own leaves the study of the first one alone.
+        is_further = sent_uid and await store.orders_for(study_uid, entry.accession)
+        accession = "" if is_further else entry.accession
+        request = StudyRequest(study_uid, accession, entry.patient.number)
         await node.context.events.ordered.tell(request)
     await store.save_order(placed)
     return placed
