@@ -119,7 +119,7 @@ def _bodies() -> Sequence[tuple[bytes, Callable[[bytes], object]]]:
 # ---------------------------------------------------------------- codec
 
 
-FIRST_BODY, LAST_BODY = 64, 127
+FIRST_BODY, LAST_BODY = 96, 127
 """First bytes that select one of `bodies`. No message has such a type."""
 
 

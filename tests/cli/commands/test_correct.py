@@ -1,6 +1,7 @@
 """`meshpacs correct` shows what changes, and changes it only after a person has agreed."""
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -44,6 +45,7 @@ def corrections():
 def node(tmp_path, corrections):
     mesh = FakeNodeService()
     mesh.patient_corrections = corrections
+    mesh.locked_studies = AsyncMock(**{"withdraw.return_value": None})
     with served(tmp_path / "home", mesh) as running:
         yield running
 

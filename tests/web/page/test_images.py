@@ -1,5 +1,8 @@
 """What the quick look learns about a study."""
 
+from collections import Counter
+from unittest.mock import AsyncMock, Mock
+
 import pydicom
 import pytest
 import trio
@@ -25,7 +28,9 @@ def found(*matches):
 
 @pytest.fixture
 async def browser(tmp_path):
-    browser = Browser(FakeNodeService(), tmp_path)
+    node = FakeNodeService()
+    node.context = Mock(executor=Mock(read=AsyncMock(return_value=(frozenset(), Counter()))))
+    browser = Browser(node, tmp_path)
     await browser.sign_in()
     return browser
 

@@ -11,7 +11,7 @@ from pynetdicom.pdu_primitives import SOPClassExtendedNegotiation
 
 from meshpacs.archive.index.instance_header import pack, unpack
 from meshpacs.archive.versions import reindexing
-from meshpacs.dataset.attributes import SINCE_0_3, TIMEZONE_OFFSET, Level
+from meshpacs.dataset.attributes import ANIMAL_OWNER, TIMEZONE_OFFSET, Level
 from meshpacs.dataset.uids import STUDY_ROOT_FIND
 from meshpacs.query.parser import parse_query
 from meshpacs.web.dicomweb.app import dicomweb_app
@@ -91,7 +91,7 @@ async def test_a_match_has_its_own_time_zone_and_the_levels_that_its_address_lac
 async def test_the_studies_of_an_earlier_release_get_the_new_attributes(node, search, monkeypatch):
     await node.stop()
     with closing(sqlite3.connect(node.home.archive / "index.sqlite")) as con, con:
-        new = {*SINCE_0_3, TIMEZONE_OFFSET}
+        new = {*ANIMAL_OWNER, TIMEZONE_OFFSET}
         con.create_function(
             "old", 1, lambda packed: pack({t: v for t, v in unpack(packed).items() if t not in new})
         )
