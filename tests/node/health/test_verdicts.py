@@ -30,6 +30,7 @@ from tests.node.health.monitored_nodes import (
     quick_checks,  # noqa: F401
 )
 from tests.node.membership.test_relay_links import HIDDEN
+from tests.node.test_outdated_members import restart_as_old
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.page.browser import Browser
@@ -112,8 +113,7 @@ async def _cause(verdict, nord, sued, patch, released):
             twice = Duplicate(clock.wall(), ("192.0.2.1", "192.0.2.2"), sued.context.boot)
             nord.context.connections.duplicates.found[sued.context.node] = twice
         case Verdict.TOO_OLD:
-            patch.setattr("meshpacs.node.membership.membership.__version__", "0.2.0")
-            await membership.publish()
+            await restart_as_old(patch, sued)
 
 
 @pytest.mark.expensive
@@ -141,7 +141,8 @@ async def test_all_places_agree_also_during_a_redial(
         browser = Browser(nord.service, tmp_path)
         await browser.sign_in()
         await _cause(verdict, nord, sued, monkeypatch, released)
-        await has_verdict(nord, "Sued", verdict, absent=sued.running is None)
+        is_absent = sued.running is None or verdict is Verdict.TOO_OLD
+        await has_verdict(nord, "Sued", verdict, absent=is_absent)
         before = await _assert_all_agree(browser, verdict, level)
         assert b"reached through Nord" not in (await browser.get("/mesh")).body
 
@@ -155,7 +156,7 @@ async def test_all_places_agree_also_during_a_redial(
         await nord.context.engine_driver.tell(lambda engine, now: engine.unlinked(node, now))
         await until(lambda: connections.dial(node) or connections.dialling(node))
         during = await _assert_all_agree(browser, verdict, level)
-        assert (during.state is PeerState.UNREACHABLE) == (sued.running is None)
+        assert (during.state is PeerState.UNREACHABLE) == is_absent
         assert abs(during.since_us - before.since_us) < 5 * SECOND
         connects.set()
         await until(lambda: not connections.dialling(node))
