@@ -83,6 +83,12 @@ async def erase_one(world, clinic, person):
     erased = await clinic.command("erase", uids[-1], "--reason", "test", "--yes")
     if not erased.refused:
         del world.studies[uids[-1]]
+        # The erasure of a patient's last study at a clinic ends the decisions about her there.
+        world.confirmed = {
+            (at, who, other)
+            for at, who, other in world.confirmed
+            if world.examinations(at, who) and world.examinations(other, who)
+        }
 
 
 def random_steps(seed: int, count: int, only: Collection[str], world: World) -> Iterator[Step]:
