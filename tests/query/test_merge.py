@@ -303,6 +303,12 @@ def test_a_member_stays_truncated_only_if_its_further_rows_are_missing() -> None
     assert [each.status for each in members] == [Status.ANSWERED, Status.TRUNCATED, Status.BUSY]
 
 
+def test_a_report_says_whether_locked_studies_may_match() -> None:
+    clear, locked = (MemberAnswer(ANNA, Status.ANSWERED, locked=count) for count in (0, 1))
+    assert not CompletenessReport(bytes(16), (clear,), 0).has_locked
+    assert CompletenessReport(bytes(16), (clear, locked), 0).has_locked
+
+
 def test_rows_without_a_uid_are_not_merged() -> None:
     rows: Rows = {ANNA: (study(uid=""), study(uid="")), BERT: (study(uid=""),)}
     assert len(merge(Level.STUDY, rows, {})) == 3
