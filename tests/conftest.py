@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -21,7 +22,7 @@ from nacl.pwhash import argon2id
 
 from meshpacs.archive.files import disk_space
 from meshpacs.archive.files.blob_store import SUBFOLDERS
-from meshpacs.common import workers
+from meshpacs.common import disk, workers
 from meshpacs.common.acting_user import NOBODY, act_for
 from meshpacs.common.limits import RESERVE_FILE_BYTES
 from meshpacs.node.core.home import select
@@ -194,6 +195,32 @@ def _pynetdicom_gets_its_responses():
                 return get_msg(provider, block) if may_take else (None, None)
 
             patch.setattr(dimse.DIMSEServiceProvider, "get_msg", unless_paused)
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _pynetdicom_closes_its_sockets():
+    """It leaves a socket open that the peer has reset, and the warning would fail any test."""
+
+    def close(connection):
+        if sock := connection.socket:
+            with suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
+            sock.close()
+
+    with pytest.MonkeyPatch.context() as patch:
+        if (transport := sys.modules.get("pynetdicom.transport")) is not None:
+            patch.setattr(transport.AssociationSocket, "_shutdown_socket", close)
+        yield
+
+
+@pytest.fixture
+def default_ports(tmp_path_factory):
+    """Run the tests of `meshpacs setup` one at a time, also in different workers.
+
+    A set-up frees its ports just before its node starts, and another one would take them.
+    """
+    with disk.locked(tmp_path_factory.getbasetemp().parent / "default-ports"):
         yield
 
 

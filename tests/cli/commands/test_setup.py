@@ -11,6 +11,8 @@ from meshpacs.node.core.home import Home
 from meshpacs.web.setup_server import serve_setup
 from testbed.nodes import free_ports
 
+pytestmark = [pytest.mark.usefixtures("default_ports"), pytest.mark.timeout(420)]
+
 
 async def test_a_setup_that_nobody_opens_ends_after_fifteen_minutes(tmp_path, monkeypatch):
     monkeypatch.setattr("meshpacs.web.page.setup.setup.KEY_S", 0.0)

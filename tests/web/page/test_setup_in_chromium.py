@@ -24,6 +24,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.live,
     pytest.mark.timeout(300),
+    pytest.mark.usefixtures("default_ports"),
     pytest.mark.skipif(not DCMSEND, reason="DCMTK is not installed"),
 ]
 
@@ -103,6 +104,7 @@ def clinic(name, folder, context):
             yield Clinic(name, folder, address, context.new_page())
         finally:
             process.terminate()
+            print(f"{name}: {(folder / 'log').read_text()}")  # shown if the test fails
     assert process.returncode == 0
     shown, kept = (folder / "log").read_text(), Home(folder / "home").service_log.read_text("utf-8")
     assert address.partition("key=")[2] not in shown + kept
