@@ -17,7 +17,14 @@ from typing import IO, TYPE_CHECKING
 
 from meshpacs.admin_client.studies import study_files
 from meshpacs.cli.output import Json
-from meshpacs.common.disk import disk_fault, remove_file, remove_folder, replace_file, sync_file
+from meshpacs.common.disk import (
+    disk_fault,
+    owner_only,
+    remove_file,
+    remove_folder,
+    replace_file,
+    sync_file,
+)
 from meshpacs.common.errors import LocalFault, Unavailable
 
 if TYPE_CHECKING:
@@ -126,7 +133,7 @@ def _new_folder(folder: Path) -> Iterator[AddFile]:
 
     def add(member: tarfile.TarInfo, content: IO[bytes]) -> None:
         (folder / member.name).parent.mkdir(parents=True, exist_ok=True)
-        with (folder / member.name).open("xb") as out:
+        with open(folder / member.name, "xb", opener=owner_only) as out:
             shutil.copyfileobj(content, out, COPY_BYTES)
             _make_durable(out)
 
@@ -153,7 +160,7 @@ def _new_zip(file: Path) -> Iterator[AddFile]:
             shutil.copyfileobj(content, out, COPY_BYTES)
 
     file.parent.mkdir(parents=True, exist_ok=True)
-    whole = file.open("xb")
+    whole = open(file, "xb", opener=owner_only)  # noqa: SIM115
     try:
         with whole:
             with zipfile.ZipFile(whole, "w") as packed:

@@ -134,7 +134,7 @@ def write_tables(
             sections.append(_section(series, paths))
         option = " with <b>--load</b> instead of <b>--save</b>" if needs_load else ""
         page = PAGE.replace("OPTION", option)
-        (folder / INDEX).write_text(page.replace("SECTIONS", "\n".join(sections)), "utf-8")
+        write_durably(folder / INDEX, page.replace("SECTIONS", "\n".join(sections)).encode())
     return aside
 
 

@@ -147,6 +147,14 @@ def write_durably(path: Path, data: bytes, *, shared: bool = False) -> None:
     sync_folder(path.parent)
 
 
+def owner_only(path: str, flags: int) -> int:
+    """An `opener` for exports: a new file has mode 0600.
+
+    On Windows it inherits its folder's rights, so that the recipient of a stick can read it.
+    """
+    return os.open(path, flags, 0o600)
+
+
 def write_secret(path: Path, data: bytes) -> None:
     """Write a file that only its owner can read, with mode 0600 or an ACL on Windows.
 

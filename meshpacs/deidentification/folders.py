@@ -204,7 +204,8 @@ class Folders:
 
         def write(file: bytearray) -> None:
             path.parent.mkdir(parents=True, exist_ok=True)
-            (part := path.with_suffix(".part")).write_bytes(file)
+            with open(part := path.with_suffix(".part"), "wb", opener=disk.owner_only) as out:
+                out.write(file)
             disk.replace_file(part, path)
 
         with disk.disk_faults(self._target):

@@ -1,6 +1,8 @@
 """An export is written whole or not at all, and overwrites nothing."""
 
 import io
+import os
+import sys
 import tarfile
 import zipfile
 from contextlib import contextmanager
@@ -48,3 +50,16 @@ def test_an_export_that_is_cut_off_leaves_only_what_was_there_before(tmp_path, n
     with pytest.raises(Unavailable, match="nothing was kept"):
         receive(FILES, tmp_path / name)
     assert [path.name for path in tmp_path.iterdir()] == ["letter.txt"]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no file modes")
+@pytest.mark.parametrize("name", ["new", "images.zip"])
+def test_only_the_owner_can_read_an_export(tmp_path, name):
+    before = os.umask(0)
+    try:
+        receive(WHOLE, tmp_path / name)
+    finally:
+        os.umask(before)
+    assert {path.stat().st_mode & 0o777 for path in tmp_path.rglob("*") if path.is_file()} == {
+        0o600
+    }

@@ -25,7 +25,7 @@ from meshpacs.cli.output import (
 )
 from meshpacs.cli.typed_options import HOURS, LIST, SPEED
 from meshpacs.common import quoting
-from meshpacs.common.disk import disk_faults, remove_file, replace_file
+from meshpacs.common.disk import disk_faults, owner_only, remove_file, replace_file
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.typed_keys import plain_key
 from meshpacs.node.core.home import Home
@@ -226,9 +226,10 @@ def _write_report(client: Client, file: Path) -> None:
     partial = file.with_name(f"{file.name}.part")
     with disk_faults(file):
         try:
-            with partial.open("w", encoding="utf-8-sig", newline="") as out:
-                for event in client.lines("/v1/migration/report", {}):
-                    out.write(event.get("text", ""))
+            with open(partial, "w", encoding="utf-8-sig", newline="", opener=owner_only) as out:
+                out.writelines(
+                    event.get("text", "") for event in client.lines("/v1/migration/report", {})
+                )
             replace_file(partial, file)
         finally:
             remove_file(partial, missing_ok=True)

@@ -228,7 +228,7 @@ class ArchiveFolder:
         digest = hashlib.sha256()
         target.parent.mkdir(exist_ok=True)
         try:
-            with target.open("xb") as file:
+            with open(target, "xb", opener=disk.owner_only) as file:
                 for piece in pieces:
                     digest.update(piece)
                     file.write(piece)
@@ -393,7 +393,9 @@ class ArchiveFolder:
 
     def _write_table(self, name: str, titles: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
         # With the byte order mark, spreadsheets read UTF-8.
-        with (self.path / name).open("w", encoding="utf-8-sig", newline="") as file:
+        with open(
+            self.path / name, "w", encoding="utf-8-sig", newline="", opener=disk.owner_only
+        ) as file:
             file.write(csv_text([titles], ","))
             file.writelines(csv_text([row], ",") for row in rows)
             file.flush()

@@ -17,7 +17,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from meshpacs.common.disk import disk_faults, remove_file, replace_file, write_durably
+from meshpacs.common.disk import disk_faults, owner_only, remove_file, replace_file, write_durably
 from meshpacs.common.errors import LocalFault, Refused, Unavailable
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry, LeafDigests, study_root
@@ -98,7 +98,7 @@ def _write(target: Path, content: IO[bytes]) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     (part := _part(target)).unlink(missing_ok=True)
     try:
-        with part.open("xb") as out:
+        with open(part, "xb", opener=owner_only) as out:
             shutil.copyfileobj(content, out, LEAF_BYTES)
         replace_file(part, target)
     finally:
