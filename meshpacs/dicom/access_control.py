@@ -1,16 +1,18 @@
 """Decides which AE may open an association, and what it may do."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_ae_title, is_loopback
+from meshpacs.common.clock import wall_us
 from meshpacs.common.limits import MIN_PDU_BYTES
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable, field
+from meshpacs.dataset.dates import DAY_US
 from meshpacs.dataset.uids import Service
-from meshpacs.dicom.ae_registry import AeRegistry
+from meshpacs.dicom.ae_registry import LOCAL_SENDERS, AeRegistry
 from meshpacs.dicom.local_accounts import Account
 from meshpacs.dicom.protocol import pdu
 from meshpacs.node.incoming.recent_callers import RecentCallers
@@ -44,8 +46,6 @@ class AccessControl(Mutable):
     """AE titles of this node, as configured at the moment."""
     ae_registry: AeRegistry
     recent: RecentCallers = field(default_factory=RecentCallers)
-    trusts_host: Callable[[], bool] = lambda: False
-    """The setting `dicom.trust_host`."""
     _logged: RepeatFilter = field(default_factory=RepeatFilter)
 
     def services(
@@ -54,21 +54,37 @@ class AccessControl(Mutable):
         """Services that a caller may use. `account` counts only for a caller on this host."""
         allowed = self.ae_registry.allows(calling, host)
         if is_loopback(host):
-            if account is Account.OWN or self.trusts_host():
+            if account is Account.OWN:
                 return frozenset(Service)
-            if account is Account.UNKNOWN:
-                allowed |= {Service.ECHO.value, Service.STORE.value}  # these reveal no patient
+            if account is Account.UNKNOWN or self._has_local_senders():
+                allowed |= set(LOCAL_SENDERS.services)  # these reveal no patient
         return frozenset(service for service in Service if service.value in allowed)
 
-    def problems(self) -> tuple[Problem, ...]:
-        """A note for `meshpacs health` if every account of this host may retrieve images."""
-        note = Problem(
-            Health.FINE,
-            "Every account of this host can retrieve all images by DICOM.",
-            "List the AEs that need this with `meshpacs dicom ae add TITLE 127.0.0.1`. Then run "
-            "`meshpacs config set dicom.trust_host=false`.",
+    def _has_local_senders(self) -> bool:
+        return Service.STORE.value in self.ae_registry.allows(
+            LOCAL_SENDERS.title, LOCAL_SENDERS.host
         )
-        return (note,) if self.trusts_host() else ()
+
+    def problems(self) -> Iterator[Problem]:
+        """Name the local callers that lost a service when the host was no longer trusted.
+
+        A caller that has not tried for a day drops out.
+        """
+        if not self._has_local_senders():
+            return
+        for caller in self.recent.all():
+            allowed = self.ae_registry.allows(caller.title, caller.host)
+            refused = [name for name in caller.refused_services if name not in allowed]
+            if refused and is_loopback(caller.host) and caller.at_us > wall_us() - DAY_US:
+                yield Problem(
+                    Health.DEGRADED,
+                    "The program {calling} on this host may store, but was refused: {services}.",
+                    "If it is yours, run `{command}`.",
+                ).format(
+                    calling=caller.title,
+                    services=", ".join(refused),
+                    command=self.command_that_allows(caller.title, caller.host, refused),
+                )
 
     def command_that_allows(self, calling: str, host: str, services: Iterable[str]) -> str:
         """The shell command that additionally allows a caller these services."""

@@ -4,31 +4,50 @@ from contextlib import suppress
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
+from meshpacs.common.text_files import parse_toml, read_text
+from meshpacs.dicom.ae_registry import LOCAL_SENDERS, read_ae_registry, write_ae_registry
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.node.core.config import ALL_MEMBERS, UNCONFIRMED
 from meshpacs.node.core.config_change import change_settings, remove_setting
-from meshpacs.node.core.config_file import RETIRED_KEY, load_config
+from meshpacs.node.core.config_file import RETIRED_KEYS, load_config
 from meshpacs.node.core.holder_choice import possible_holders
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.upgrades.databases import select, tables
 
-RETIRED_COMMENT = """\
+RETIRED_COMMENTS = {
+    "readers.hide_patients": """\
 # Members that are in neither `copies.members` nor `readers.browse` get the name in a search only if
 # they have that patient. It is not anonymity: `meshpacs help security`.
-"""
+""",
+    "dicom.trust_host": """\
+# Whether all accounts of this host may call without being listed, and not only the node's own and
+# root. `init` and `join` set false.
+""",
+}
 
 
 def convert_settings(home: Home) -> None:
-    """Release 0.9.0 had an option for hiding, and let a separate practice allow all holders.
+    """Release 0.9.0 had options that are gone, and let a separate practice allow all holders.
 
-    A file that stays as it is, such as a read-only one, is safe: the node ignores the option, makes
-    no further copies, and asks for holders.
+    A file that stays as it is, such as a read-only one, is safe: the node ignores the options,
+    makes no further copies, and asks for holders.
     """
-    with suppress(MeshError):
-        remove_setting(home.config, RETIRED_KEY, RETIRED_COMMENT)
-        if home.needs_upgrade:  # in a current home, nobody becomes a holder unchosen
-            _keep_present_holders(home)
+    if home.needs_upgrade:  # in a current home, nobody gains a right unchosen
+        for step in (_let_trusted_accounts_store, _keep_present_holders):
+            with suppress(MeshError):
+                step(home)
+    with suppress(MeshError):  # last, because a missing `trust_host` meant true
+        for key in RETIRED_KEYS:
+            remove_setting(home.config, key, RETIRED_COMMENTS[key])
+
+
+def _let_trusted_accounts_store(home: Home) -> None:
+    dicom = parse_toml(read_text(home.config), str(home.config)).get("dicom", {})
+    if isinstance(dicom, dict) and dicom.get("trust_host", True):
+        entries = read_ae_registry(home.ae_registry_file)
+        if not any(entry.title == LOCAL_SENDERS.title for entry in entries):
+            write_ae_registry(home.ae_registry_file, (*entries, LOCAL_SENDERS))
 
 
 def _keep_present_holders(home: Home) -> None:

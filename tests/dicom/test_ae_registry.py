@@ -280,14 +280,12 @@ REQUEST = AssociateRequest(
 
 @pytest.fixture
 def access() -> AccessControl:
-    return AccessControl(lambda: ("MESHPACS",), FakeAeRegistry(CT), trusts_host=lambda: True)
+    return AccessControl(lambda: ("MESHPACS",), FakeAeRegistry(CT))
 
 
-def test_callers_on_a_trusted_host_may_use_everything_and_others_what_the_registry_allows(
+def test_callers_on_other_hosts_may_use_what_the_registry_allows(
     access: AccessControl,
 ) -> None:
-    assert access.services("ANY", "127.0.0.1") == frozenset(Service)
-    assert access.services("ANY", "::1") == frozenset(Service)
     assert access.services("CT1", "192.0.2.7") == {Service.ECHO, Service.STORE}
     assert access.services("CT1", "192.0.2.8") == frozenset()
 

@@ -1,4 +1,4 @@
-"""In a new home, only the node's own account and root may call without an entry."""
+"""Only the node's own account and root may call without an entry."""
 
 import os
 import sys
@@ -11,11 +11,8 @@ from meshpacs.common.problems import Health
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom import local_accounts
 from meshpacs.dicom.access_control import AccessControl
-from meshpacs.dicom.ae_registry import AeRegistry, add_ae
+from meshpacs.dicom.ae_registry import LOCAL_SENDERS, AeRegistry, add_ae, write_ae_registry
 from meshpacs.dicom.local_accounts import Account, account_of
-from meshpacs.node.core.config_file import parse_config
-from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import new_config
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the account")
 
@@ -80,18 +77,34 @@ async def test_the_account_is_unknown_on_other_systems(monkeypatch):
 async def test_an_entry_adds_to_what_an_account_may_do(tmp_path, account, unlisted):
     add_ae(tmp_path / "aes.toml", "VIEWER", "127.0.0.1", services=("find",))
     await (registry := AeRegistry(tmp_path / "aes.toml")).load()
-    access = AccessControl(lambda: ("MESHPACS",), registry, trusts_host=lambda: False)
+    access = AccessControl(lambda: ("MESHPACS",), registry)
     assert access.services("ANY", "127.0.0.1", account) == unlisted
     assert access.services("VIEWER", "127.0.0.1", account) == unlisted | {Service.FIND}
     assert not access.services("ANY", "192.0.2.7", account)
-    assert not access.problems()
+    access.recent.note("VIEWER", "127.0.0.1", services=("get",))
+    assert not list(access.problems())
 
 
-def test_only_older_homes_trust_all_accounts_and_are_told_how_to_end_that(tmp_path):
-    assert not new_config(Home(tmp_path), "North").trust_host
-    old = parse_config('name = "North"', "config.toml")
-    access = AccessControl(tuple, AeRegistry(tmp_path), trusts_host=lambda: old.trust_host)
-    assert access.services("ANY", "127.0.0.1", Account.OTHER) == set(Service)
-    (note,) = access.problems()
-    assert note.level is Health.FINE
-    assert "config set dicom.trust_host=false" in note.mend
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+async def test_the_entry_for_all_titles_lets_local_accounts_store_and_never_more(tmp_path, host):
+    add_ae(tmp_path / "aes.toml", "*", "127.0.0.1")  # with all services
+    await (registry := AeRegistry(tmp_path / "aes.toml")).load()
+    access = AccessControl(tuple, registry)
+    assert access.services("ANY", host, Account.OTHER) == {Service.ECHO, Service.STORE}
+    assert not access.services("ANY", "192.0.2.7", Account.OTHER)
+
+
+async def test_a_refused_local_caller_is_named_until_its_remedy_is_applied(tmp_path):
+    file = tmp_path / "aes.toml"
+    write_ae_registry(file, [LOCAL_SENDERS])
+    await (registry := AeRegistry(file)).load()
+    access = AccessControl(tuple, registry)
+    access.recent.note("CT1", "127.0.0.1")
+    access.recent.note("REMOTE", "192.0.2.7", services=("find",))
+    access.recent.note("VIEWER", "127.0.0.1", services=("find",))
+    (problem,) = access.problems()
+    assert (problem.level, "VIEWER" in problem.what) == (Health.DEGRADED, True)
+    assert "`meshpacs dicom ae add VIEWER 127.0.0.1 --service find`" in problem.mend
+    add_ae(file, "VIEWER", "127.0.0.1", services=("find",))
+    await registry.load()
+    assert not list(access.problems())

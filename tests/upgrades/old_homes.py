@@ -7,7 +7,7 @@ from pathlib import Path
 
 from meshpacs.common.disk import write_secret
 from meshpacs.node.core.home import Home
-from meshpacs.upgrades.settings import RETIRED_COMMENT
+from meshpacs.upgrades.settings import RETIRED_COMMENTS
 
 INDEX_OF_0_2_0 = """
 DELETE FROM facts WHERE name = 'format';
@@ -37,11 +37,12 @@ def mark_as_old(home: Home) -> None:
     home.write_mesh_file(home.facts() | {"format": "2"})
 
 
-def add_hiding_option(home: Home) -> None:
-    """The setting that only 0.9.0 had."""
+def add_retired_option(home: Home, key: str, value: str) -> None:
+    """A setting as 0.9.0 wrote it."""
+    table, name = key.split(".")
     text = home.config.read_text(encoding="utf-8")
-    option = f"[readers]\n{RETIRED_COMMENT}hide_patients = false\n"
-    home.config.write_text(text.replace("[readers]\n", option), encoding="utf-8")
+    option = f"[{table}]\n{RETIRED_COMMENTS[key]}{name} = {value}\n"
+    home.config.write_text(text.replace(f"[{table}]\n", option), encoding="utf-8")
 
 
 def write_former_files(home: Home) -> None:

@@ -1,4 +1,4 @@
-"""The update removes the option for hiding, and keeps a separate practice's present holders."""
+"""The update removes retired options, and keeps present holders and local senders."""
 
 import re
 
@@ -6,25 +6,41 @@ import pytest
 import trio
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.dicom.ae_registry import LOCAL_SENDERS, read_ae_registry
 from meshpacs.node.core.config_change import change_settings, typed_value
-from meshpacs.node.core.config_file import load_config
+from meshpacs.node.core.config_file import RETIRED_KEYS, load_config
 from meshpacs.upgrades.settings import convert_settings
 from meshpacs.upgrades.steps import upgrade
 from tests.cli.served_node import create_home
 from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import local_mesh, study
-from tests.upgrades.old_homes import add_hiding_option, mark_as_old
+from tests.upgrades.old_homes import add_retired_option, mark_as_old
 
 
-def test_the_option_is_ignored_until_it_is_removed_and_cannot_be_set(tmp_path):
+@pytest.mark.parametrize("key", RETIRED_KEYS)
+def test_an_option_is_ignored_until_it_is_removed_and_cannot_be_set(tmp_path, key):
     home = create_home(tmp_path)
     text, config = home.config.read_bytes(), load_config(home.config)
-    add_hiding_option(home)
+    add_retired_option(home, key, "true")
     assert load_config(home.config) == config
     convert_settings(home)
     assert home.config.read_bytes() == text
     with pytest.raises(LocalFault, match="not known"):
-        change_settings(home.config, {"readers.hide_patients": True})
+        change_settings(home.config, {key: True})
+    assert not read_ae_registry(home.ae_registry_file), "only an update gives a right"
+
+
+@pytest.mark.parametrize(
+    ("value", "entries"), [("true", (LOCAL_SENDERS,)), (None, (LOCAL_SENDERS,)), ("false", ())]
+)
+def test_the_accounts_of_a_trusted_host_may_still_store(tmp_path, value, entries):
+    home = create_home(tmp_path)
+    if value:
+        add_retired_option(home, "dicom.trust_host", value)
+    mark_as_old(home)
+    upgrade(home)
+    assert read_ae_registry(home.ae_registry_file) == entries
+    assert "trust_host" not in home.config.read_text(encoding="utf-8")
 
 
 @pytest.mark.expensive

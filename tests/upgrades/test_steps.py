@@ -51,7 +51,8 @@ def sample(tmp_path_factory):
         run_sql(folder / "index.sqlite", old_homes.INDEX_OF_0_2_0)
     run_sql(home.notes, old_homes.NOTES_OF_0_3_0)
     old_homes.write_former_files(home)
-    old_homes.add_hiding_option(home)
+    old_homes.add_retired_option(home, "readers.hide_patients", "false")
+    old_homes.add_retired_option(home, "dicom.trust_host", "true")
     grant = "INSERT INTO grants VALUES (x'01', 1, 'a', 'named', 5)"
     run_sql(home.grants, f"{grants.SCHEMA} DROP TABLE counts; {grant}")
     deep = '{"00411001": {"vr": "SQ", "Value": [' * 200 + "{}" + "]}}" * 200

@@ -30,8 +30,8 @@ from meshpacs.node.core.config_checks import check_config, with_clean_values
 TABLES = {setting.table for setting in SETTINGS.values()} - {""}
 FIELDS = {setting.key: field for field, setting in SETTINGS.items()}
 
-RETIRED_KEY = "readers.hide_patients"
-"""Is ignored. The upgrade removes it, but backups of 0.9.0 and read-only files keep it."""
+RETIRED_KEYS = "readers.hide_patients", "dicom.trust_host"
+"""Are ignored. The upgrade removes them, but backups of 0.9.0 and read-only files keep them."""
 
 
 class ConfigView(Frozen):
@@ -99,8 +99,7 @@ def _fields_of(tree: Mapping[str, Any], file: str) -> dict[str, Any]:
                 file=file, name=name
             )
         keys = {f"{name}.{key}": v for key, v in value.items()} if name in TABLES else {name: value}
-        keys.pop(RETIRED_KEY, None)
-        values |= {field_of(key, file): content for key, content in keys.items()}
+        values |= {field_of(key, file): keys[key] for key in keys if key not in RETIRED_KEYS}
     if "copies" in tree:
         least = values.setdefault("copies_least", COPIES_LEAST)
         if isinstance(least, int):

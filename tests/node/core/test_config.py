@@ -163,7 +163,6 @@ def test_every_key_of_the_file_takes_effect():
         corrections=CorrectionPolicy.ASK,
         search_text=False,
         commit_copies=2,
-        trust_host=False,
         web_idle_minutes=5,
         web_second_factor=True,
         copies_least=3,

@@ -238,13 +238,13 @@ async def test_a_misspelt_holder_is_refused_and_the_invite_still_works(tmp_path)
 @pytest.mark.parametrize(
     ("prepared", "given", "expected"),
     [
-        ('name = "Old"', {}, {"name": "Nord", "copies_least": 2, "trust_host": False}),
+        ('name = "Old"', {}, {"name": "Nord", "copies_least": 2}),
         ("", {"copies": 6, "issuer": "N"}, {"copies_least": 6, "copies_most": 6, "issuer": "N"}),
         ("", {"copies": 0}, {"copies_least": 0}),
         ('name = "Nord"', {"copies": 0}, {"copies_least": 0}),
         ("[copies]\nleast = 3\nspace_gib = 7", {}, {"copies_least": 3, "copies_space_gib": 7}),
         ("[copies]\nleast = 0", {"copies": 2}, {"copies_least": 2}),
-        ('[dicom]\nissuer = ""\ntrust_host = true', {}, {"issuer": "", "trust_host": True}),
+        ('[dicom]\nissuer = ""', {}, {"issuer": ""}),
     ],
 )
 def test_options_precede_a_prepared_file_and_that_the_defaults(tmp_path, prepared, given, expected):
