@@ -51,7 +51,8 @@ separate_option = click.option(
     default=None,
     help="Whether other clinics read only the patients whom they look up, "
     "or all studies of this one. "
-    "Default: as the invite says; for `init`, one organisation.",
+    "A terminal is asked, unless config.toml or an invite from a separate practice decides it. "
+    "A script otherwise gets one organisation.",
 )
 
 
@@ -118,6 +119,8 @@ def init(
         return
     prepared = written_fields(home.config)
     config = new_config(home, name, copies, space, **config_fields(options))
+    if separate is None:
+        separate = _ask_if_separate(home, prepared)
     node = found(home, config, mesh_name or config.name, separate, key_file)
     if node.unwritten:
         print_lines(warning(node.unwritten, "yellow"))
@@ -185,6 +188,7 @@ def join(
     from meshpacs.node.core.init_join import (
         is_for_own_mesh,
         new_config,
+        read_unexpired_invite,
         refuse_changes,
         refuse_other_mesh,
         uses_own_port,
@@ -207,6 +211,9 @@ def join(
         return
     prepared = written_fields(home.config)
     config = new_config(home, name, copies, space, **config_fields(options))
+    invited = read_unexpired_invite(invite)
+    if separate is None and invited.role is Role.MEMBER and not invited.separate_practices:
+        separate = _ask_if_separate(home, prepared)
     node = trio.run(join_mesh, home, invite, config, separate, holders)
     if node.unwritten:
         print_lines(warning(node.unwritten, "yellow"))
@@ -237,6 +244,20 @@ def join(
     if is_tunnelled:
         yield "Close the SSH tunnel now, because the node needs its port."
     yield f"Next: `{home.start_command}` starts the node."
+
+
+def _ask_if_separate(home: Home, prepared: Mapping[str, object]) -> bool | None:
+    """Ask whether a new clinic is a separate practice, with no default. None: it was not asked."""
+    if home.has_node or "readers_browse" in prepared or not can_ask():
+        return None
+    print_lines(
+        "The sites of one organisation read all of each other's studies and searches.",
+        "Separate practices read only the patients whom they look up by name and birth date.",
+        err=True,
+    )
+    answers = click.Choice(["one", "separate"], case_sensitive=False)
+    answer: str = click.prompt("One organisation, or separate practices?", type=answers, err=True)
+    return answer == "separate"
 
 
 def _ask_for_holders(home: Home) -> None:

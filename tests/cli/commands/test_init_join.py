@@ -45,6 +45,18 @@ def prepared(folder):
     return NodeProcess(folder.name, folder / "home", log_file=folder / "log")
 
 
+def on_terminal(home, typed, *arguments):
+    """The standard output of a command whose questions get these answers."""
+    keyboard, terminal = os.openpty()
+    try:
+        os.write(keyboard, typed.encode())
+        command = [Path(sys.executable).with_name("meshpacs"), "--home", home, *arguments]
+        return subprocess.check_output(command, stdin=terminal, stderr=terminal, text=True)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+
+
 @contextmanager
 def started(node, *arguments):
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -217,17 +229,17 @@ def test_invite_and_join_say_who_reads_and_only_a_terminal_is_asked_for_holders(
         assert load_config(Home(south).config).copies_members == ()
 
         invite = meshpacs(north, "invite", "--local").out.strip()
-        keyboard, terminal = os.openpty()
-        os.write(keyboard, b"*\nNort\nnorth\n")
-        command = [Path(sys.executable).with_name("meshpacs"), "--home", west, "join", invite]
-        asked = subprocess.run(
-            [*command, "--name", "West", *options],
-            stdin=terminal,
-            stderr=terminal,
-            stdout=subprocess.PIPE,
-            text=True,
-            check=True,
-        )
-        os.close(keyboard)
-        os.close(terminal)
-    assert "Copies go only to: North." in asked.stdout
+        said = on_terminal(west, "*\nNort\nnorth\n", "join", invite, "--name", "West", *options)
+    assert "Copies go only to: North." in said
+
+
+@pytest.mark.live
+@pytest.mark.expensive
+def test_on_a_terminal_neither_init_nor_join_assumes_one_organisation(tmp_path):
+    north, south, west = (tmp_path / name for name in ("north", "south", "west"))
+    assert "Separate practices:" in on_terminal(west, "\nseparate\n", *INIT)
+    assert "One organisation:" in on_terminal(north, "one\n", *INIT)
+    with up(north):
+        invite = meshpacs(north, "invite", "--local").out.strip()
+        on_terminal(south, "\nseparate\n\n", "join", invite, "--name", "South", *ANYWHERE)
+    assert load_config(Home(south).config).is_separate_practice
