@@ -88,6 +88,7 @@ def test_the_start_script_run_twice_gives_one_node_with_copies(tmp_path, monkeyp
     names = ("identity.key", "config.toml", "scripts.token", "users.json")
     files = [node.home / name for node in (north, south) for name in names]
     before = [file.read_bytes() for file in files]
+    meshpacs(north.home, "token", "remove", "scripts")
     logs = north.log.read_text("utf-8") + south.log.read_text("utf-8")
     assert PASSWORD not in logs
     for secret in (north.home / "recovery-key.txt", south.home / "scripts.token"):
@@ -99,7 +100,7 @@ def test_the_start_script_run_twice_gives_one_node_with_copies(tmp_path, monkeyp
     image.save_as("image.dcm")
     Path("password").write_bytes(b"")
     with started(north, "founder"), started(south):
-        assert [file.read_bytes() for file in files] == before
+        assert [file.read_bytes() for file in files] == before  # so no new token, either
         assert [peer["name"] for peer in north.client().get("/v1/peers")["peers"]] == ["South"]
         shutil.copy(south.home / "scripts.token", ".")
         subprocess.run([sys.executable, "client.py"], check=True, timeout=60)
