@@ -126,8 +126,8 @@ class HomeLayout:
         "mesh.secret", "the members' shared secret", KEPT, STOPS, NONE, required=True
     )
     mesh_file = HomeFile(
-        "mesh.json", "the mesh's id and name, and the home's format", KEPT, STOPS, NONE,
-        required=True,
+        "mesh.json", "the mesh's id and name, the home's format, and its first vital settings",
+        KEPT, STOPS, NONE, required=True,
     )  # fmt: skip
     roster_log = HomeFile("roster.log", "the signed roster", YES, STOPS, NONE, required=True)
     torn_roster = HomeFile(

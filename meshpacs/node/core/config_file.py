@@ -19,6 +19,7 @@ from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.node.core.config import (
     COPIES_LEAST,
     COPIES_MOST,
+    DEFAULTS,
     SETTINGS,
     Config,
     Setting,
@@ -26,12 +27,16 @@ from meshpacs.node.core.config import (
     see_example,
 )
 from meshpacs.node.core.config_checks import check_config, with_clean_values
+from meshpacs.node.core.home import Home
 
 TABLES = {setting.table for setting in SETTINGS.values()} - {""}
 FIELDS = {setting.key: field for field, setting in SETTINGS.items()}
 
 RETIRED_KEYS = "readers.hide_patients", "dicom.trust_host"
 """Are ignored. The upgrade removes them, but backups of 0.9.0 and read-only files keep them."""
+
+VITAL_KEYS = ("dicom.issuer", "readers.browse", "copies.least", "copies.members")
+"""Settings whose silent return to the default would mix up patients, disclose or lose studies."""
 
 
 class ConfigView(Frozen):
@@ -146,6 +151,16 @@ def _explained(message: str, file: str) -> LocalFault:
     )
 
 
+def vital_settings(config: Config) -> dict[str, str]:
+    """Those of `VITAL_KEYS` that differ from their default, with their values as TOML."""
+    values = {key: getattr(config, FIELDS[key]) for key in VITAL_KEYS}
+    return {
+        key: toml_value(value)
+        for key, value in values.items()
+        if value != getattr(DEFAULTS, FIELDS[key])
+    }
+
+
 class ConfigFile:
     """The configuration file and its current values. A changed file replaces all values or none."""
 
@@ -153,19 +168,37 @@ class ConfigFile:
         """Load the file.
 
         Raises:
-            LocalFault: as for `load_config`.
+            LocalFault: as for `load_config`, or the file has lost a vital setting of its node.
         """
         self.file = file
         self._flags = dict(flags or {})
         self._watch = FileWatch(lambda: [file])
         self._watch.note_reading()
-        self.config = load_config(file, self._flags)
+        home = Home(file.parent)
+        facts = home.facts() if file == home.config and home.has_node else {}
+        self._set_up_with = {key: facts[key] for key in VITAL_KEYS if key in facts}
+        self.config = self._load()
         self.started_with = self.config
         self._since_us = wall_us()
         self._fault: MeshError | None = None
         """Why the last change of the file was refused."""
         self.reverted = ""
         """Why the last restart wrote the previous values back; empty if it did not."""
+
+    def _load(self) -> Config:
+        """Refuse a file that has replaced the node's own, as a script's template does."""
+        config = load_config(self.file, self._flags)
+        written = written_fields(self.file)
+        lost = [
+            f"{key} = {v}" for key, v in self._set_up_with.items() if FIELDS[key] not in written
+        ]
+        if lost:
+            raise LocalFault(
+                "{file} has lost settings with which this node was set up: {settings}.",
+                "If another file has replaced it, put the node's own back, for example from a "
+                "backup. Otherwise add these settings, and check who may read your studies.",
+            ).format(file=self.file, settings=", ".join(lost))
+        return config
 
     @property
     def view(self) -> ConfigView:
@@ -211,7 +244,7 @@ class ConfigFile:
         """Read the file again. If it has an error, keep the current values and store the error."""
         self._watch.note_reading()
         try:
-            config = load_config(self.file, self._flags)
+            config = self._load()
         except LocalFault as fault:
             self._fault = fault
             return self.view

@@ -14,7 +14,7 @@ from meshpacs.mesh.membership.invite import make_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.mesh.protocol.messages import Welcome
 from meshpacs.node.core import init_join as setup
-from meshpacs.node.core.config_file import load_config
+from meshpacs.node.core.config_file import ConfigFile, load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import FoundedMesh, read_stored_identity
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
@@ -257,6 +257,21 @@ def test_options_precede_a_prepared_file_and_that_the_defaults(tmp_path, prepare
     assert {field: getattr(written, field) for field in expected} == expected
     assert written.issuer or "issuer" in prepared
     assert "# ours" in home.config.read_text("utf-8")
+
+
+def test_a_prepared_file_that_is_copied_in_again_opens_no_separate_practice(tmp_path):
+    home, template = Home(tmp_path), 'name = "Nord"\ndicom.issuer = "RIS"\n'
+    home.config.write_text(template, encoding="utf-8")
+    setup.found(home, setup.new_config(home, None), "Verbund", separate=True)
+    running = ConfigFile(home.config)
+    home.config.write_text(template, encoding="utf-8")
+    assert "readers.browse = [], copies.least = 2" in running.reload().refused
+    assert running.config.is_separate_practice
+    with pytest.raises(LocalFault, match="has lost settings"):
+        running.for_restart()
+    chosen = 'readers.browse = ["*"]\ncopies.least = 0\ncopies.members = ["*"]\n'
+    home.config.write_text(template + chosen, encoding="utf-8")
+    assert not running.reload().refused
 
 
 async def test_a_read_only_file_is_used_unless_it_defeats_a_choice(tmp_path, monkeypatch):
