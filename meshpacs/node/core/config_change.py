@@ -67,6 +67,13 @@ def change_settings(
                 "copies.policy cannot be changed from here, because it runs code.",
                 "Edit config.toml on the node's computer.",
             )
+        # Not a check of the file: one from 0.9.0 that lists no devices keeps its orders coming.
+        changes_gdt = "gdt.folder" in changes or "gdt.devices" in changes
+        if changes_gdt and config.gdt_folder and not config.gdt_devices:
+            raise LocalFault(
+                "No GDT device is named, so the node would take other equipment's requests, too.",
+                see_example("gdt.devices"),
+            )
         if prepare is not None:
             prepare(config)
         if changes:

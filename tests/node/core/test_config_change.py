@@ -55,7 +55,7 @@ def test_missing_keys_are_added_to_their_tables_and_change_no_other_setting(file
 
 @pytest.mark.parametrize("setting", SETTINGS.values(), ids=lambda setting: setting.key)
 def test_the_example_of_each_setting_can_be_typed(file, setting):
-    config = Config("North", copies_least=2, sharing_turn_secret="x")
+    config = Config("North", copies_least=2, sharing_turn_secret="x", gdt_devices=("CT1",))
     file.write_text(default_toml(config), encoding="utf-8")
     lines = len(file.read_text(encoding="utf-8").splitlines())
     value = typed_value(setting.key, setting.example.strip('"'))
@@ -114,3 +114,13 @@ def test_a_change_is_audited_without_its_password(file, user, password):
     change_settings(file, {"notify.smtp": f"smtps://{user}:{password}@mail:465"})
     (change,) = pending_changes(file.parent)
     assert change.detail == f'setting notify.smtp = "smtps://{user}:***@mail:465"'
+
+
+def test_a_gdt_folder_is_set_only_with_the_devices_whose_requests_the_node_takes(file, tmp_path):
+    folder = {"gdt.folder": str(tmp_path)}
+    with pytest.raises(LocalFault, match="No GDT device"):
+        change_settings(file, folder)
+    change_settings(file, folder | {"gdt.devices": ("SONO=US",)})
+    with pytest.raises(LocalFault, match="No GDT device"):
+        change_settings(file, {"gdt.devices": ()})
+    change_settings(file, {"gdt.folder": "", "gdt.devices": ()})

@@ -169,7 +169,9 @@ def test_from_an_hl7_order_to_the_report_at_a_receiver(practices, open_page, tmp
 def test_from_a_gdt_request_to_the_result_file(practices, open_page, tmp_path):
     north, south = practices
     request, result = tmp_path / "CT01EDV1.GDT", tmp_path / "EDV1CT01.GDT"
-    save_setting(open_page(north, "/settings/gdt"), "gdt.folder", str(tmp_path))
+    settings = open_page(north, "/settings/gdt")
+    settings.locator("[name='gdt.devices']").fill("CT01")
+    save_setting(settings, "gdt.folder", str(tmp_path))
     page = open_page(north, "/studies", role="staff")
 
     def next_result():

@@ -83,7 +83,8 @@ class Practice:
         service, self.gdt = self.node.service, self.node.service.practice_software.gdt
         page = daemon._page_address(service, "127.0.0.1:8117")
         await self.node.nursery.start(service.practice_software.run, page)
-        await self.set({"gdt.folder": str(self.folder), "results.quiet_minutes": 0})
+        gdt = {"gdt.folder": str(self.folder), "gdt.devices": ("SONO",)}
+        await self.set(gdt | {"results.quiet_minutes": 0})
 
     async def settle(self):
         """Let the node work; return the states of the unsent results."""
