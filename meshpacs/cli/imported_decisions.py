@@ -1,5 +1,6 @@
 """`ImportedDecisions`: finds tables of decisions in an import, and sends them to the node."""
 
+import os
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -62,24 +63,26 @@ class ImportedDecisions:
         self._warnings = list[str]()
         for file, rows in self._tables.items():
             self._warnings += _ambiguous_births(file, rows)
-        for path in self.other_paths:  # deeper tables are found only with the images
-            folder = path.parent if path.name.upper() == "DICOMDIR" else path
-            with suppress(OSError):
-                for file in sorted(folder.iterdir()) if folder.is_dir() else ():
-                    if file.suffix.lower() in SUFFIXES:
-                        self.note_skipped(str(file))
+        for path in self.other_paths:  # tables with other suffixes are found only with the images
+            top = path.parent if path.name.upper() == "DICOMDIR" else path
+            for folder, _, names in os.walk(top):
+                for name in sorted(name for name in names if name.lower().endswith(SUFFIXES)):
+                    self.note_skipped(str(Path(folder, name)))
             self.note_skipped(str(path), is_named=path in likely)
 
     def note_skipped(self, name: str, *, is_named: bool = False) -> None:
         """Note a skipped file, if the command names it, or it seems to be a table of decisions.
 
         Its rows count as not done, unless it is an edited table that an export has set aside.
+        A workbook is passed over if its CSV file is applied.
         """
         outer = Path(name.rpartition("!")[0])  # an import skips the parts of a workbook one by one
         file = outer if outer.suffix.lower() in WORKBOOKS and outer.is_file() else Path(name)
         if file.is_dir() or (file.suffix.lower() not in SUFFIXES and not file.is_file()):
             return
         if file.resolve() in self._tables or file.resolve() in self._skipped:
+            return
+        if file.suffix.lower() in WORKBOOKS and file.resolve().with_suffix(".csv") in self._tables:
             return
         is_table = file.is_file() and is_decision_table(file)
         if not (is_table or has_table_name(file) or is_named):
@@ -119,9 +122,15 @@ class ImportedDecisions:
     def check(self) -> None:
         """Check all tables before any row or image is imported.
 
-        Raises `LocalFault` if a limit would be exceeded, if a spreadsheet has changed a Patient
-        ID, if images would be filed under another person, or if the node is stopped.
+        Raises `LocalFault` if a table among the images would not be applied, if a limit would be
+        exceeded, if a spreadsheet has changed a Patient ID, if images would be filed under another
+        person, or if the node is stopped.
         """
+        if self._not_done:
+            raise LocalFault(
+                "Nothing was imported, because restricted patients' images could leave the clinic.",
+                "Name each table of decisions in the command, too, or move it out of the folder.",
+            )
         growth: dict[str, Json] = {}
         for file, lines, answer in self._posted(set(Kind), check=True):
             for line, reason, stored, absent in zip(

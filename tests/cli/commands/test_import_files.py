@@ -232,27 +232,36 @@ def test_a_named_table_is_applied_or_refused_before_the_images(node, tmp_path, n
 
 
 @pytest.mark.parametrize(
-    ("name", "rows", "said", "failed"),
+    ("name", "rows", "said", "is_refused"),
     [
-        ("our-decisions.csv", "restriction,7", "To apply it", 1),
-        ("opt-outs.csv", "opt-out,7", "To apply it", 1),
-        ("decisions.csv", "restricton,7", "To apply it", 1),
-        ("decisions-edited-1.csv", "restriction,7", "To apply it", 0),
-        ("triage-decisions.csv", "admit,7", "is not a table of decisions", 0),
+        ("our-decisions.csv", "restriction,7", "To apply it", True),
+        ("opt-outs.csv", "opt-out,7", "To apply it", True),
+        ("decisions.csv", "restricton,7", "To apply it", True),
+        ("decisions-edited-1.csv", "restriction,7", "To apply it", False),
+        ("triage-decisions.csv", "admit,7", "is not a table of decisions", False),
     ],
 )
-def test_a_table_in_a_folder_is_named_once_and_before_the_images(
-    tmp_path: Path, name: str, rows: str, said: str, failed: int
+def test_no_image_is_imported_past_a_table_in_its_folder(
+    tmp_path: Path, name: str, rows: str, said: str, is_refused: bool
 ) -> None:
     home, folder = create_home(tmp_path / "home"), tmp_path / "images"
     (folder / "deep").mkdir(parents=True)
     (folder / "image").write_bytes(instance("1.2.3"))
     for table in (folder / name, folder / "deep" / name):
         table.write_text(f"decision,patient_id\n{rows}")
-    assert len([*ImportedDecisions(home, [folder], "").warnings()]) == 1
+    assert len([*ImportedDecisions(home, [folder], "").warnings()]) == 2
     result = run("--home", str(home.folder), "import", str(folder))
     assert " ".join(result.stderr.split()).count(said) == 2
-    assert (result.return_value or 0) == failed
+    assert ("Nothing was imported" in str(result.exception)) == is_refused
+    assert any((home.folder / "archive").rglob("*.dcm")) != is_refused
+
+
+def test_a_workbook_stops_no_import_that_names_its_csv_file(tmp_path: Path) -> None:
+    home, folder = create_home(tmp_path / "home"), tmp_path / "images"
+    folder.mkdir()
+    (folder / "list.xlsx").write_bytes(workbook("decision", "MRN", "opt-out", "7"))
+    (folder / "list.csv").write_text("decision,MRN\nopt-out,7")
+    assert not [*ImportedDecisions(home, [folder / "list.csv", folder], "").warnings()]
 
 
 @pytest.mark.parametrize(
