@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
@@ -162,21 +163,25 @@ class Folders:
         return await trio.to_thread.run_sync(read)
 
     async def write(self) -> Written:
-        """Write the copies as the review says, and remove those that it now leaves out."""
+        """Write the copies as the review says, and remove those that it now leaves out.
+
+        Two people with one Patient ID are left out, because they would get one pseudonym.
+        """
         result = Written()
         plans = await self.review.plans(SCOPE)
-        self.review.done = 0
-        self.review.total = sum(len(plan.instances) for plan in plans if not plan.series.why)
+        shared = _shared_ids(await self.pseudonyms(), plans)
+        jobs = list[tuple[store.Plan, store.Instance]]()
         for plan in plans:
-            if why := plan.series.why:
+            if why := plan.series.why or (Why.SHARED_ID if plan.patient in shared else None):
                 for instance in plan.instances:
                     result.left_out.append((str(self._base / os.fsdecode(instance.name)), why))
                     if store.can_be_taken(plan.series):
                         with disk.disk_faults(self._target):
                             disk.remove_file(self._path(plan, instance), missing_ok=True)
-        jobs = [
-            (plan, instance) for plan in plans if not plan.series.why for instance in plan.instances
-        ]
+            else:
+                jobs += ((plan, instance) for instance in plan.instances)
+        self.review.done = 0
+        self.review.total = len(jobs)
         for batch in batches(jobs):
             rows = await self._workers.map(partial(self._write, result), batch)
             update = "UPDATE instances SET written = ? WHERE series = ? AND name = ?"
@@ -227,6 +232,18 @@ class Folders:
             pseudonyms.uid, (plan.series.study_uid, plan.series.series_uid, instance.uid)
         )
         return self._target / pseudonyms.patient(_patient(plan)) / study / series / f"{uid}.dcm"
+
+
+def _shared_ids(rows: Sequence[PseudonymRow], plans: Sequence[store.Plan]) -> set[PatientId]:
+    """The IDs that have two birth dates in the originals. Another name alone may be a marriage."""
+    present = {(plan.patient, plan.series.study_uid) for plan in plans}
+    births: dict[PatientId, set[str]] = defaultdict(set)
+    for row in rows:
+        patient = PatientId(row.patient_id, row.issuer)
+        is_present = any((patient, study_uid) in present for study_uid in row.study_uids)
+        if is_present and row.birth_date and "two_people_one_id" in row.remarks:
+            births[patient].add(row.birth_date)
+    return {patient for patient, dates in births.items() if len(dates) > 1}
 
 
 def _patient(plan: store.Plan) -> PatientId:

@@ -25,6 +25,7 @@ class Why(StrEnum):
     CHOSEN = "chosen"
     DUPLICATE = "duplicate"
     TWO_PATIENTS = "two_patients"
+    SHARED_ID = "shared_id"
     UNAVAILABLE = "unavailable"
 
 

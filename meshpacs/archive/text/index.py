@@ -180,8 +180,12 @@ class TextIndex:
         with self.matching(text) as matches:
             return matches.series_uids()
 
-    def frequent(self, words: Iterable[str]) -> set[str]:
-        """Select the folded words that occur with many patients and in no person's name."""
+    def frequent(self, words: Iterable[str], not_in: Collection[int] = ()) -> set[str]:
+        """Select the folded words that occur with many patients.
+
+        They occur in no person's name, and in no attribute with one of the tags `not_in`.
+        """
+        prefixes = (NAME, *(f"_{tag:08x}_" for tag in not_in))
         named = "SELECT 1 FROM tokens WHERE tokens MATCH ? LIMIT 1"
         patients = (
             "SELECT study, patient FROM tokens CROSS JOIN studies"  # noqa: S608
@@ -190,7 +194,8 @@ class TextIndex:
         found = set()
         with self._open() as (con, outdated):
             for word in {word for word in words if split_words(word) == [word]}:
-                if con.execute(named, (f'"{NAME}{word}"',)).fetchone():
+                excluded = " OR ".join(f'"{prefix}{word}"' for prefix in prefixes)
+                if con.execute(named, (excluded,)).fetchone():
                     continue
                 seen = set()
                 for study, patient in con.execute(patients, (f'"{word}"',)):

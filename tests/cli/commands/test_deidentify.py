@@ -159,3 +159,14 @@ def test_the_table_of_pseudonyms_grows_with_the_copies_and_keeps_edits(folder):
     assert done["remarks"] == [{"pseudonym": pseudonym, "remarks": ["two_people_one_id"]}] * 2
     assert done["set_aside"] == ["pseudonyms-edited-1.csv"]
     assert row in table.read_text("utf-8")
+
+
+@pytest.mark.expensive
+def test_two_people_with_one_patient_id_get_no_common_pseudonym(folder):
+    stranger = {"PatientName": "Bela^B", "PatientBirthDate": "19900101", "Modality": "MR"}
+    (folder / "in" / "mr").write_bytes(as_file(image("1.8.1.1", **stranger)))
+    left_out = [file["why"] for file in run("in", "out")["left_out"]]
+    assert (left_out.count("shared_id"), copies(folder / "out")) == (2, {})
+    (folder / "in" / "mr").write_bytes(as_file(image("1.8.1.1", PatientID="5", **stranger)))
+    run("in", "out")
+    assert len({copy.PatientID for copy in copies(folder / "out").values()}) == 2

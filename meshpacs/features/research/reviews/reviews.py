@@ -41,6 +41,9 @@ NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,199}")
 CASE_REVIEW = "case-"
 """The name prefix of a teaching case's review, which expires like that of an export."""
 
+PLACES = (0x00080080, 0x00080081, 0x00101040)
+"""Institution Name, Institution Address, Patient's Address. No word of them is ticked unasked."""
+
 NOTE_FAULT_S = 1.0
 
 WRITTEN_AT_ONCE_BYTES = 16 * LEAF_BYTES
@@ -167,8 +170,9 @@ class Reviews(Component):
         await review.do(partial(store.set_settings, is_ready=True))
 
     async def _frequent(self, words: list[str]) -> Iterable[str]:
+        frequent = partial(self._context.archive.text.frequent, words, not_in=PLACES)
         try:
-            return await self._context.executor.read(self._context.archive.text.frequent, words)
+            return await self._context.executor.read(frequent)
         except LocalFault:  # the text index is switched off
             return ()
 

@@ -68,16 +68,16 @@ async def test_decisions_outlast_a_restart_and_do_not_cover_later_images(tmp_pat
         assert await reviews.changed_at() == {}
 
 
-async def test_words_of_many_patients_are_ticked_in_advance(tmp_path):
+async def test_words_of_many_patients_are_ticked_in_advance_unless_they_name_a_place(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
-        others = (
-            image(f"1.{n}.1.1", PatientID=f"P{n}", ImageComments="Zebra") for n in range(10, 20)
-        )
-        await take_in(nord, tmp_path / "a", image(SeriesDescription="Zebra Wendelin"), *others)
+        common = {"ImageComments": "Zebra", "InstitutionAddress": "Husum"}
+        others = (image(f"1.{n}.1.1", PatientID=f"P{n}", **common) for n in range(10, 20))
+        own = image(SeriesDescription="Zebra Wendelin Husum")
+        await take_in(nord, tmp_path / "a", own, *others)
         await nord.context.executor.read(nord.context.archive.text.catch_up)
         await nord.service.reviews.prepare("r", KEY, SUBJECTS, LocalUser())
-        assert [read(each).SeriesDescription for each in await written(nord)] == ["Zebra X"]
+        assert [read(each).SeriesDescription for each in await written(nord)] == ["Zebra X X"]
 
 
 @pytest.mark.expensive
