@@ -29,6 +29,7 @@ from meshpacs.common.errors import MeshError, Reason, Refused
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.limits import (
     LEAF_BYTES,
+    MAX_CONVERTED_BYTES,
     MAX_KEPT_METADATA_BYTES,
     MAX_METADATA_BYTES,
     MAX_SERIES_METADATA_BYTES,
@@ -37,9 +38,10 @@ from meshpacs.common.structs import Component, Frozen, field
 from meshpacs.dataset.byte_stream import InflatedWindow, Read, memory_reader
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
 from meshpacs.json_xml.json_writer import Document, RepeatedElements, write_json
+from meshpacs.transcoding.corrections import read_elements
 from meshpacs.transcoding.frames import end_of_header
 
-VERSION = b"2"
+VERSION = b"3"
 """The version of the stored metadata. Raise it when the JSON of a data set changes."""
 
 LEVEL = 1
@@ -148,6 +150,11 @@ class Metadata(Component):
             correction = applied_correction(con, study_uid)
         return self._write(entries, correction)
 
+    def emptied_tags(self, entry: InstanceEntry, correction: Correction) -> set[int]:
+        """The elements of an instance that receivers get empty because of a correction."""
+        elements = read_elements(self._corrected(entry, self._reader(entry.content), correction))
+        return {tag for tag, (_, value) in elements.items() if not value}
+
     def _state(self, entries: Sequence[InstanceEntry], correction: Correction) -> bytes:
         """A digest of the instances and the correction from which metadata is made."""
         digest = sha256(VERSION + self._storage.codec.encode())
@@ -206,30 +213,43 @@ class Metadata(Component):
         read = self._reader(entry.content)
         found = write_json(read, size, syntax, codec, path, repeated)
         found[AVAILABLE_SYNTAX] = msgspec.Raw(msgspec.json.encode({"vr": "UI", "Value": [syntax]}))
-        if correction:
-            header = scan(read, size, syntax, codec, sop_class="1.2", sop_uid="1.2")
-            rule = find_rule(correction, header.record)
-            if rule is not None:
-                data = _corrected_elements(rule, read, size, syntax, codec)
-                new = write_json(memory_reader(data), len(data), EXPLICIT_LITTLE, "utf_8", path)
-                new.pop("00080005", None)  # JSON is always UTF-8
-                found |= new
+        if correction and (data := self._corrected(entry, read, correction)):
+            new = write_json(memory_reader(data), len(data), EXPLICIT_LITTLE, "utf_8", path)
+            new.pop("00080005", None)  # JSON is always UTF-8
+            found |= new
         return dict(sorted(found.items()))
+
+    def _corrected(self, entry: InstanceEntry, read: Read, correction: Correction) -> bytes:
+        """The elements that a correction changes in an instance; empty if no rule applies."""
+        syntax = entry.transfer_syntax
+        size = entry.size_bytes
+        codec = self._storage.codec
+        header = scan(read, size, syntax, codec, sop_class="1.2", sop_uid="1.2")
+        rule = find_rule(correction, header.record)
+        return b"" if rule is None else _corrected_elements(rule, read, size, syntax, codec)
 
 
 def _corrected_elements(rule: Rule, read: Read, size: int, syntax: str, codec: str) -> bytes:
-    """The elements that a correction changes.
+    """The elements that a rule changes.
 
     For a huge header, the record of the replaced values is left out.
+
+    Raises:
+        Refused: the header is too large to find a former patient's values in it.
     """
+    limit = MAX_CONVERTED_BYTES if rule.replaces_person else MAX_METADATA_BYTES
     if syntax in DEFLATED_SYNTAXES:
-        data = InflatedWindow(read, size).peek(MAX_METADATA_BYTES + 1)
+        data = InflatedWindow(read, size).peek(limit + 1)
         read = memory_reader(data)
         size = len(data)
         syntax = EXPLICIT_LITTLE
     else:
         size = end_of_header(read, size, syntax) or size
-    return rule.new if size > MAX_METADATA_BYTES else rule.correct(read(0, size), syntax, codec)
+    if size <= limit:
+        return rule.correct(read(0, size), syntax, codec)
+    if rule.replaces_person:
+        raise Refused(Reason.TOO_LARGE, "The instance is too large to correct.")
+    return rule.new
 
 
 def _keep(tx: IndexTransaction, series_uid: str, state: bytes, written: SeriesMetadata) -> None:

@@ -19,6 +19,7 @@ from meshpacs.archive.index.database import (
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.reports import WITH_COPIED_DOCUMENTS
 from meshpacs.archive.index.sort_keys import write_sort_keys
+from meshpacs.archive.index.stored_corrections import unpack_correction
 from meshpacs.archive.index.writer import write_patient_alternatives
 from meshpacs.archive.recovery import set_index_aside
 from meshpacs.common.disk import IndexDamaged, sync_folder
@@ -85,6 +86,7 @@ def _complete(tx: IndexTransaction) -> None:
     if "format" not in facts:
         _complete_oldest_tables(con, facts)
     _add_patient_alternatives(con)
+    _queue_former_patients(con)
     con.execute("DROP TRIGGER IF EXISTS need_renewed")  # it has ended marks for screen captures
     for statement in (*BEFORE_0_10_0, MARK_FORMAT):
         con.execute(statement)
@@ -109,6 +111,14 @@ def _add_patient_alternatives(con: sqlite3.Connection) -> None:
         " CROSS JOIN studies t USING (study) WHERE NOT instr(t.record, substr(v.patient, 2))"
     ).fetchall():
         write_patient_alternatives(con, study)
+
+
+def _queue_former_patients(con: sqlite3.Connection) -> None:
+    """Releases before 0.10.0 have indexed a corrected study with its former patient's values."""
+    rows = con.execute("SELECT study_uid, correction FROM corrections WHERE applies").fetchall()
+    for study_uid, packed in rows:
+        if any(rule.replaces_person for rule in unpack_correction(packed)):
+            con.execute("INSERT INTO late_marks VALUES (?)", (study_uid,))
 
 
 def _queue_key_objects(con: sqlite3.Connection) -> None:

@@ -44,13 +44,7 @@ MAY_STAY = {
     "Reports and questions are about the images, so they stay with a corrected study.": (
         "corrected * text *",
     ),
-    "Stored files never change. A corrected copy has the former values as original attributes.": (
-        "corrected * file archive/*",
-        "corrected * GET /dicomweb/*/metadata",
-        "corrected * GET /dicomweb/*studies/{study}",
-        "corrected * GET /dicomweb/*/series/{series}",
-        "corrected * GET /dicomweb/*/instances/{instance}",
-    ),
+    "Stored files never change.": ("corrected * file archive/*",),
     "The list of corrections shows what each has replaced, so that staff can take it back.": (
         "corrected * GET /conflicts",
         "corrected * GET /v1/conflicts",

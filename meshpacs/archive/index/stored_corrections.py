@@ -6,12 +6,16 @@ of another patient that is added to the study is never shown under the wrong nam
 
 The files stay as they were received, so a correction can be withdrawn.
 
+A rule that gives instances to another person also empties the former one's other values, in the
+index and for receivers. Those are not part of the rule, so this holds for rules of any release.
+
 A co-owned study gets one more rule after these, `OwnPatient`. It is never signed.
 """
 
 import re
 import sqlite3
 from collections.abc import Collection, Iterable
+from enum import Enum, auto
 from functools import lru_cache
 
 import msgpack
@@ -21,6 +25,7 @@ from meshpacs.common.errors import Refused
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
+    ATTRIBUTES,
     CHARACTER_SET,
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -34,18 +39,19 @@ from meshpacs.dataset.byte_stream import FileWindow, memory_reader
 from meshpacs.dataset.header_scanner import HeaderScanner
 from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.query.mixed_studies import are_one_patient, is_mixed, patient_of
+from meshpacs.query.name_likeness import is_full_name
+from meshpacs.query.same_person import Ids, Reason, compare, contradicts, may_have_wrong_birth_date
 from meshpacs.transcoding import corrections
+from meshpacs.transcoding.former_patient import BIRTH_DATE, IDENTITY, emptied, is_personal
 from meshpacs.transcoding.relabelling import ISSUER_QUALIFIERS, Label, relabelled
 from meshpacs.transcoding.value_digest import value_digests
 
-BIRTH_DATE = 0x0010_0030
 MANUFACTURER = 0x0008_0070
 SEX = 0x0010_0040
 
 _ID_TAGS = PATIENT_ID, ISSUER_OF_PATIENT_ID
 
-IDENTITY = frozenset({PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE})
-"""Attributes that must match in an instance to which a rule applies."""
+_WITHOUT_PERSONAL: Record = {a.tag: () for a in ATTRIBUTES if is_personal(a.tag)}
 
 SCOPES = ((), (SERIES_INSTANCE_UID,), (SERIES_INSTANCE_UID, SOP_INSTANCE_UID))
 """The UIDs that a rule's old values contain if it covers a study, a series or an instance."""
@@ -60,6 +66,31 @@ LATEST_S = 2**32
 """Times of corrections are before the year 2106, so that every node can write them."""
 
 
+def replaces_person(before: Record, after: Record) -> bool:
+    """Whether a correction replaces a patient, and does not just fix, identify or renumber them.
+
+    With another Patient ID, a twin or a namesake with a quite different birth date is another
+    person: these are the usual mix-ups.
+    """
+    former = patient_of(before)
+    new = patient_of(after)
+    reason = compare(former, new, Ids.LINKED)
+    if former.number == new.number:
+        return reason.is_other
+    if reason is Reason.BIRTH_DATE and is_full_name(former.patient_name):
+        return not may_have_wrong_birth_date(former, new)
+    return reason is Reason.MISTYPED_GIVEN_NAME or contradicts(former, new)
+
+
+class Originals(Enum):
+    """When receivers get the values that a rule has replaced."""
+
+    OF_SAME_PERSON = auto()
+    NEVER = auto()
+    ALWAYS = auto()
+    """As evidence. A former patient's other values stay, too."""
+
+
 class Rule(Frozen):
     """One rule of a correction: it replaces the `old` values with the `new` ones.
 
@@ -67,14 +98,13 @@ class Rule(Frozen):
     """
 
     old: bytes
-    """The values that an instance must have."""
+    """The values that an instance must have, among them its `IDENTITY`."""
     new: bytes
     at_s: int = 0
     """When the correction was made, in Unix time."""
     source: str = ""
     """The AE title that has sent the old values; empty if there is none, or several."""
-    sends_originals: bool = True
-    """Whether receivers also get the replaced values."""
+    originals: Originals = Originals.OF_SAME_PERSON
 
     def __eq__(self, other: object) -> bool:
         """Compare the old and new values only, ignoring time and source."""
@@ -99,7 +129,7 @@ class Rule(Frozen):
     def changes(self) -> tuple[tuple[int, Value, Value], ...]:
         """Tag, old and new value of each attribute that the index has."""
         old = _read(self.old)
-        return tuple((tag, old.get(tag, ()), new) for tag, new in self.values.items())
+        return tuple((tag, old.get(tag, ()), new) for tag, new in _read(self.new).items())
 
     @property
     def changes_patient(self) -> bool:
@@ -109,9 +139,15 @@ class Rule(Frozen):
         return by_id or changed >= {PATIENT_NAME, BIRTH_DATE}
 
     @property
+    def replaces_person(self) -> bool:
+        """Whether the instances were filed under somebody else."""
+        return _replaces_person(self.old, self.new)
+
+    @property
     def values(self) -> Record:
         """The new values of attributes that the index has."""
-        return _read(self.new)
+        new = _read(self.new)
+        return {**_WITHOUT_PERSONAL, **new} if self.replaces_person else new
 
     @property
     def old_values(self) -> Record:
@@ -128,7 +164,10 @@ class Rule(Frozen):
         Raises:
             Refused: the data set is malformed.
         """
-        if not self.sends_originals:
+        if self.replaces_person and self.originals is not Originals.ALWAYS:
+            new = emptied(data, transfer_syntax) | corrections.read_elements(self.new)
+            return corrections.write_elements(new)
+        if self.originals is Originals.NEVER:
             return self.new
         return corrections.with_original_attributes(
             self.new, data, transfer_syntax, codec, self.at_s, self.source
@@ -141,6 +180,11 @@ class OwnPatient(Rule):
     It compares people and not values, because a retrieval sends a co-owner's instances while they
     arrive. `old` is the packed identities in that version's files, which stay as they are.
     """
+
+    @property
+    def replaces_person(self) -> bool:
+        """Only the rule that `find_rule` makes of it for an instance can."""
+        return False
 
     def replaces(self, received: Record, shown: Record) -> bool:
         """Whether it applies to an instance with these records before and after its correction.
@@ -159,12 +203,9 @@ Correction = tuple[Rule, ...]
 """The rules of a study's correction. The first one that applies to an instance is used."""
 
 
-def without_originals(correction: Correction) -> Correction:
-    """A variant of the correction that does not send the replaced values to receivers.
-
-    Those values can name another patient.
-    """
-    return tuple(replace(rule, sends_originals=False) for rule in correction)
+def with_originals(correction: Correction, originals: Originals) -> Correction:
+    """A variant of the correction for receivers that get more or less of the replaced values."""
+    return tuple(replace(rule, originals=originals) for rule in correction)
 
 
 def write_rule(rule: Rule) -> bytes:
@@ -223,6 +264,11 @@ def _read(values: bytes) -> Record:
     return HeaderScanner(window, "utf_8").run(WANTED, EXPLICIT_LITTLE)
 
 
+@lru_cache(maxsize=256)
+def _replaces_person(old: bytes, new: bytes) -> bool:
+    return replaces_person(_read(old), {**_read(old), **_read(new)})
+
+
 def conditions(tags: Collection[int]) -> frozenset[int]:
     """The tags that `Rule.old` must contain if `Rule.new` replaces these `tags`."""
     of_series = {SERIES_INSTANCE_UID} if corrections.SERIES_TAGS.intersection(tags) else set[int]()
@@ -246,7 +292,9 @@ def find_rule(correction: Correction, record: Record) -> Rule | None:
         found = find_rule(correction[:-1], record)
         if not own.replaces(record, record | found.values if found else record):
             return found
-        return replace(found, new=corrections.merged(found.new, own.new)) if found else own
+        if found:
+            return replace(found, new=corrections.merged(found.new, own.new))
+        return Rule(_text_values(_identity(record)), own.new, own.at_s, originals=own.originals)
     found = next((rule for rule in correction if rule.applies_to(record)), None)
     if not found and record.get(MANUFACTURER) == ("meshpacs",) and record.get(ISSUER_OF_PATIENT_ID):
         return find_rule(correction, {**record, ISSUER_OF_PATIENT_ID: ()})

@@ -113,10 +113,11 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
             study.came_from = came_from
             study.arrived_us = at_us
             study.same_image = True
+            rule = unpack_correction(packed)[0]
             study.differences = tuple(
                 Difference(tag, new, old)
-                for tag, old, new in unpack_correction(packed)[0].changes
-                if old != new
+                for tag, old, new in rule.changes
+                if old != new and tag in rule.old_values
             )
     return found, first
 

@@ -15,7 +15,7 @@ from meshpacs.archive.context import CorrectionPolicy, Storage
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.reopenings import note_replaced
-from meshpacs.archive.index.stored_corrections import IDENTITY, corrected_header
+from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.versions.comparison import (
     UNDECIDED,
     Conflict,
@@ -32,6 +32,7 @@ from meshpacs.common.logger import log
 from meshpacs.dataset.attributes import stripped_text, tag_of
 from meshpacs.dataset.header_scanner import PIXELS
 from meshpacs.dataset.uids import LOSSLESS_SYNTAXES
+from meshpacs.transcoding.former_patient import IDENTITY
 
 _PLACE = tuple(
     map(tag_of, ("StudyInstanceUID", "SeriesInstanceUID", "SOPClassUID", "InstanceNumber"))

@@ -19,7 +19,6 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, pack
 from meshpacs.archive.index.reader import entries
 from meshpacs.archive.index.stored_corrections import (
-    IDENTITY,
     Correction,
     applied_correction,
     corrected_header,
@@ -47,6 +46,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.query.mixed_studies import are_one_patient, patient_of
 from meshpacs.query.reported_images import NOT_READ
+from meshpacs.transcoding.former_patient import IDENTITY
 
 
 def use_own_patient(

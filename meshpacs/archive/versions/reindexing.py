@@ -73,9 +73,12 @@ def late_marked_studies(storage: Storage) -> tuple[str, ...]:
 def reindex_additions(storage: Storage, study_uid: str) -> bool:
     """Index a study anew if it may have the issuer of an addition whose mark came after it.
 
+    A corrected study is indexed anew, too: an upgrade queues those that had another patient.
+
     Returns whether it was indexed. While S3 is down, it stays among the `late_marked_studies`.
     """
-    affected = f"{_ADDED_WITH_ISSUER} AND study_uid = ?1"
+    corrected = "SELECT study_uid FROM corrections WHERE applies"
+    affected = f"{_ADDED_WITH_ISSUER} AND study_uid = ?1 UNION {corrected} AND study_uid = ?1"
     done = "DELETE FROM late_marks WHERE study_uid = ?1"
     if not storage.index.fetch_one(affected, study_uid):
         # The condition is repeated, as another mark may have come meanwhile.

@@ -2,28 +2,14 @@
 
 from collections.abc import Iterator, Sequence
 
-from meshpacs.common.phrases import counted, joined, naming, phrase
+from meshpacs.common.phrases import counted, naming, phrase
 from meshpacs.node.corrections.views import (
     MoveView,
     PatientCorrectionView,
-    StayingValue,
     UnlinkedView,
     VersionsView,
 )
 from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, forwarding_findings, kept_findings
-
-STAYING = {
-    StayingValue.SEX: phrase("sex"),
-    StayingValue.AGE: phrase("age"),
-    StayingValue.SIZE: phrase("height"),
-    StayingValue.WEIGHT: phrase("weight"),
-    StayingValue.ADDRESS: phrase("postal address"),
-    StayingValue.TELEPHONE: phrase("telephone number"),
-    StayingValue.OTHER_IDS: phrase("other Patient IDs"),
-    StayingValue.OTHER_NAMES: phrase("other names"),
-    StayingValue.MEDICAL_NOTES: phrase("medical history or allergies"),
-    StayingValue.COMMENTS: phrase("comments"),
-}
 
 
 def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
@@ -48,11 +34,6 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
             "The restriction or opt-out of the Patient ID {id} ends for these images, because they "
             "are another person's. If it was meant for this person, enter it for the new ID first.",
             id=patient_id,
-        )
-    if view.staying:
-        yield phrase(
-            "These values of the former patient stay in the images: {values}.",
-            values=joined(*(STAYING[value] for value in view.staying), by=", "),
         )
     if n := sum(study.taken_along for study in view.studies):
         yield phrase(

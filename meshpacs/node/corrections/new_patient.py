@@ -6,59 +6,28 @@ follow from the patient whom they fit.
 
 from collections.abc import Collection, Iterable, Mapping
 
-from meshpacs.common.instances import InstanceEntry
+from meshpacs.archive.index.stored_corrections import replaces_person
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
-    PATIENT_NAME,
     Record,
     stripped_text,
 )
-from meshpacs.dataset.header_scanner import Wanted
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import is_default_issuer
-from meshpacs.node.corrections.views import StayingValue
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import BIRTH_DATE, SEX, patient_id_in, patient_in, study_uid_of
+from meshpacs.node.patients.person import SEX, patient_id_in, study_uid_of
 from meshpacs.query.merge import Match
 from meshpacs.query.order import moment_of
-from meshpacs.query.same_person import Ids, compare_records, contradicts
-
-PERSONAL: dict[StayingValue, Wanted] = {
-    StayingValue.SEX: {SEX: "CS"},
-    StayingValue.AGE: {0x0010_1010: "AS"},
-    StayingValue.SIZE: {0x0010_1020: "DS"},
-    StayingValue.WEIGHT: {0x0010_1030: "DS"},
-    StayingValue.ADDRESS: {0x0010_1040: "LO"},
-    StayingValue.TELEPHONE: {0x0010_2154: "SH"},
-    StayingValue.OTHER_IDS: {0x0010_1000: "LO", 0x0010_1002: {PATIENT_ID: "LO"}},
-    StayingValue.OTHER_NAMES: {0x0010_1001: "PN", 0x0010_1005: "PN"},
-    StayingValue.MEDICAL_NOTES: {0x0010_2000: "LO", 0x0010_2110: "LO", 0x0010_21B0: "LT"},
-    StayingValue.COMMENTS: {0x0010_4000: "LT"},
-}
-"""The attributes of each further value that describes a patient (PS3.3 C.2 and C.7.2.2)."""
-
-_WANTED: Wanted = {
-    PATIENT_ID: "LO",
-    PATIENT_NAME: "PN",
-    BIRTH_DATE: "DA",
-    **{tag: vr for tags in PERSONAL.values() for tag, vr in tags.items()},
-}
+from meshpacs.query.same_person import Ids, compare_records
 
 
 def corrected(record: Record, values: Mapping[int, str]) -> Record:
     """A record with the values of a correction."""
     return {**record, **{tag: (text,) for tag, text in values.items()}}
-
-
-def is_another_person(before: Record, after: Record) -> bool:
-    """Whether a correction replaces a patient, and does not just fix or identify them."""
-    if patient_id_in(before).number == patient_id_in(after).number:
-        return compare_records(before, after, Ids.LINKED).is_other
-    return contradicts(patient_in(before), patient_in(after))
 
 
 class NewPatient(Component):
@@ -119,7 +88,7 @@ class NewPatient(Component):
         for row in rows:
             after = corrected(row.record, values)
             new_id = patient_id_in(after)
-            if new_id == patient_id_in(row.record) and not is_another_person(row.record, after):
+            if new_id == patient_id_in(row.record) and not replaces_person(row.record, after):
                 continue
             known = [study for study in newest_first if patient_id_in(study.record) == new_id]
             known += await self._scheduled(new_id)
@@ -131,27 +100,6 @@ class NewPatient(Component):
     async def _scheduled(self, patient_id: PatientId) -> list[Match]:
         entries = await self._patients.scheduled()
         return [entry for entry in entries if patient_id_in(entry.record) == patient_id]
-
-    def staying(
-        self, entries: Iterable[InstanceEntry], values: Mapping[int, str]
-    ) -> set[StayingValue]:
-        """The further values in those instances that get another person. For a worker thread.
-
-        It reads one file of each series.
-        """
-        archive = self._context.archive
-        samples = {
-            entry.series_uid: entry.sop_uid
-            for patient, group in archive.group_by_patient(list(entries))
-            if is_another_person(patient, corrected(patient, values))
-            for entry in group
-        }
-        present = set[int]()
-        for sop_uid in samples.values():
-            file = archive.read_attributes(sop_uid, _WANTED)
-            if is_another_person(file, corrected(file, values)):  # or it returns to its patient
-                present |= {tag for tag, value in file.items() if any(value)} - values.keys()
-        return {name for name, tags in PERSONAL.items() if not present.isdisjoint(tags)}
 
 
 def _same_person(known: Iterable[Match], patient: Record) -> list[Record]:

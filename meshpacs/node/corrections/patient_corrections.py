@@ -9,6 +9,7 @@ from functools import partial
 
 import trio
 
+from meshpacs.archive.index.stored_corrections import replaces_person
 from meshpacs.archive.versions.corrected_version import PatientCorrection
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId, short
@@ -24,11 +25,10 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.corrections import Corrections, difference_views
-from meshpacs.node.corrections.new_patient import NewPatient, corrected, is_another_person
+from meshpacs.node.corrections.new_patient import NewPatient, corrected
 from meshpacs.node.corrections.views import (
     CorrectedStudyView,
     PatientCorrectionView,
-    StayingValue,
     UncorrectableView,
 )
 from meshpacs.node.decisions.node_decisions import NodeDecisions, SentResults
@@ -112,7 +112,6 @@ class _CheckedValues(Frozen):
 
     values: Mapping[int, str]
     differing: int = 0
-    staying: tuple[StayingValue, ...] = ()
     own_alternative: PatientId | None = None
     kept_issuers: tuple[str, ...] = ()
 
@@ -176,7 +175,7 @@ class PatientCorrections(Component):
                 rows, values, local_only=is_listed or local_only, is_merge=is_merge
             )
         else:
-            checked = await self._check_typed(rows, values, patient_id, part)
+            checked = await self._check_typed(rows, values)
             values = checked.values
         selects = {uid: await self._selector(uid, patient_id, part) for uid in studies}
         wanted = {
@@ -219,7 +218,6 @@ class PatientCorrections(Component):
             two_patients=two_patients,
             still_merged=still_merged,
             forwarded_to=await self._decisions.forwarded_to([view.study_uid for view in views]),
-            staying=checked.staying,
             own_alternative=checked.own_alternative,
             kept_issuers=checked.kept_issuers,
             objections_left=left,
@@ -298,9 +296,7 @@ class PatientCorrections(Component):
     async def _check_typed(
         self,
         rows: Collection[Match],
-        values: Mapping[int, str],
-        patient_id: PatientId | None,
-        part: StudyPart,
+        values: Mapping[int, str]
     ) -> _CheckedValues:
         """Check the values that staff have typed, and add the new patient's issuer and sex."""
         new_patient = self._new_patient
@@ -309,38 +305,17 @@ class PatientCorrections(Component):
         others = await self._others_with_id(rows, values, local_only=False)
         differing = await self._check_one_person(rows, values, others, own_alternative=own_id)
         sex = "" if SEX in values else await new_patient.sex(rows, values, others)
-        # An equal sex is left out, as the rule would then miss later instances that have none.
-        if sex and any(first_text(row.record, SEX) != sex for row in rows):
+        # A former patient's sex is emptied, so the new one's is needed even if it is equal.
+        is_replaced = any(replaces_person(r.record, corrected(r.record, values)) for r in rows)
+        if sex and (is_replaced or any(first_text(row.record, SEX) != sex for row in rows)):
             values = {**values, SEX: sex}
-        read = self._context.executor.read
-        staying = set[StayingValue]()
-        for row in rows:
-            if is_another_person(row.record, corrected(row.record, values)):
-                entries = await read(self._entries_in, study_uid_of(row), patient_id, part)
-                staying |= await read(new_patient.staying, entries, values)
-        if sex:
-            staying.discard(StayingValue.SEX)
         issuers = {patient_id_in(row.record).issuer for row in rows}
         return _CheckedValues(
             values,
             differing,
-            staying=tuple(value for value in StayingValue if value in staying),
             own_alternative=own_id,
             kept_issuers=tuple(sorted(issuers - {"", own_id.issuer})) if own_id else (),
         )
-
-    def _entries_in(
-        self, study_uid: str, patient_id: PatientId | None, part: StudyPart
-    ) -> list[InstanceEntry]:
-        """The instances of a patient in a part of a study. For a worker thread."""
-        archive = self._context.archive
-        entries = part.select(study_uid, archive.study_entries(study_uid))
-        return [
-            entry
-            for patient, group in archive.group_by_patient(entries)
-            if _is_selected(patient_id, WHOLE_STUDY, patient)
-            for entry in group
-        ]
 
     async def _selector(
         self, study_uid: str, patient_id: PatientId | None, part: StudyPart

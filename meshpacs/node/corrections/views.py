@@ -1,7 +1,5 @@
 """Results of `conflicts` and `correct`."""
 
-from enum import StrEnum
-
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, field
@@ -83,21 +81,6 @@ class UncorrectableView(Frozen):
     """The study's owners."""
 
 
-class StayingValue(StrEnum):
-    """A value of the former patient that stays in a corrected study's images."""
-
-    SEX = "sex"
-    AGE = "age"
-    SIZE = "size"
-    WEIGHT = "weight"
-    ADDRESS = "address"
-    TELEPHONE = "telephone"
-    OTHER_IDS = "other_ids"
-    OTHER_NAMES = "other_names"
-    MEDICAL_NOTES = "medical_notes"
-    COMMENTS = "comments"
-
-
 class PatientCorrectionView(Frozen):
     """Studies whose patient was corrected, or would be."""
 
@@ -119,8 +102,8 @@ class PatientCorrectionView(Frozen):
     """Whether the withdrawn correction cannot be read, because its key is lost."""
     forwarded_to: tuple[str, ...] = ()
     """The destinations of forwarding rules that have got the studies."""
-    staying: tuple[StayingValue, ...] = ()
-    """If the studies get another person: the former one's values that stay."""
+    staying: tuple[str, ...] = ()
+    """The values of a former patient that stay: none."""
     own_alternative: PatientId | None = None
     """If a new Patient ID keeps another clinic's issuer: the same ID with this clinic's."""
     kept_issuers: tuple[str, ...] = ()

@@ -33,14 +33,22 @@ def describe_contents(study: OpenStudy, entries: Sequence[InstanceEntry]) -> lis
     return [_describe(study, entry) for entry in entries]
 
 
+def without_chunks(_study: OpenStudy, entries: Sequence[InstanceEntry]) -> list[dict[str, Any]]:
+    """Like `describe_contents`, for a receiver that has to request each frame."""
+    return [_description(entry, b"", None) for entry in entries]
+
+
 def _describe(study: OpenStudy, entry: InstanceEntry) -> dict[str, Any]:
     """An instance's content, and where its frames are if they can be used as they are stored."""
     try:
-        leaves = study.leaf_digests(entry.root)
-        frames = _frames(study, entry)
+        return _description(entry, study.leaf_digests(entry.root), _frames(study, entry))
     except MeshError:  # it was lost; the others are shown
-        leaves = b""
-        frames = None
+        return _description(entry, b"", None)
+
+
+def _description(
+    entry: InstanceEntry, leaves: bytes, frames: list[list[int]] | None
+) -> dict[str, Any]:
     return {
         "uid": entry.sop_uid,
         "syntax": entry.transfer_syntax,

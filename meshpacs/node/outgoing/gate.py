@@ -28,7 +28,7 @@ from typing import NamedTuple
 from meshpacs.archive.contents import Contents, ReadLeaf
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.export import export_study, pack_study
-from meshpacs.archive.index.stored_corrections import Correction, without_originals
+from meshpacs.archive.index.stored_corrections import Correction, Originals, with_originals
 from meshpacs.archive.metadata import SeriesMetadata
 from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.any_of import AnyOf
@@ -371,6 +371,17 @@ class OpenStudy:
             self._correction = await self._executor.read(self._read_correction)
         return self._correction
 
+    async def has_former_patient(self) -> bool:
+        """Whether stored chunks may name a person from whom a correction has taken the study."""
+        return any(rule.replaces_person for rule in await self.correction())
+
+    async def is_emptied(self, entry: InstanceEntry, tag: int) -> bool:
+        """Whether the stored value of an element is a former patient's."""
+        if not await self.has_former_patient():
+            return False
+        emptied_tags = self._contents.metadata.emptied_tags
+        return tag in await self._executor.read(emptied_tags, entry, await self.correction())
+
     async def stated_issuers(self) -> Sequence[Label]:
         """The labels that add an issuer. They are found at their first use: frames need none."""
         if self.find_issuers is not None:
@@ -396,7 +407,7 @@ class OpenStudy:
 
         For patients.
         """
-        self._correction = without_originals(await self.correction())
+        self._correction = with_originals(await self.correction(), Originals.NEVER)
 
     def _read_correction(self) -> Correction:
         return self._executor.archive.applied_correction(self.uid)
@@ -451,9 +462,10 @@ class OpenStudy:
         return export_study(self._contents, only or self.entries(), folder, self._read_correction())
 
     def tar_file(self, selection: Selection | None = None) -> Iterator[bytes]:
-        """The corrected files, or the selected ones, as a tar file."""
+        """The corrected files, or the selected ones, as a tar file with all replaced values."""
         entries = self.entries() if selection is None else selection.of(self.entries())
-        yield from pack_study(self._contents, entries, self._read_correction())
+        correction = with_originals(self._read_correction(), Originals.ALWAYS)
+        yield from pack_study(self._contents, entries, correction)
 
     # ------------------------------------------------------------ as stored
 

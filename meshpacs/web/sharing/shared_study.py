@@ -21,7 +21,7 @@ from meshpacs.features.reports.included import IncludedReports, included_reports
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.routes import SendEvents
-from meshpacs.node.outgoing.chunk_map import describe_contents, entries_of_series
+from meshpacs.node.outgoing.chunk_map import describe_contents, entries_of_series, without_chunks
 from meshpacs.node.outgoing.gate import LinkVisitor, OpenStudy
 from meshpacs.query.merge import QueryResult
 from meshpacs.web.admin_json import EventStream
@@ -287,11 +287,12 @@ class SharedStudy:
         wanted = request.query_params.getlist("instance")
         executor = self._node.context.executor
         entries = await executor.read(lambda: entries_of_series(study, series, wanted))
+        describe = without_chunks if await study.has_former_patient() else describe_contents
 
         async def work(send: SendEvents) -> None:
             for start in range(0, len(entries), DESCRIBED_TOGETHER):
                 some = entries[start : start + DESCRIBED_TOGETHER]
-                await send(*await executor.read(partial(describe_contents, study, some)))
+                await send(*await executor.read(partial(describe, study, some)))
 
         return EventStream(work)
 
@@ -308,6 +309,8 @@ class SharedStudy:
         viewing = _viewing(request)
         executor = self._node.context.executor
         study = await self._study(request)
+        if await study.has_former_patient():
+            return _not_shared()
         index = request.path_params["index"]
         root = Digest(bytes.fromhex(request.path_params["root"]))
 

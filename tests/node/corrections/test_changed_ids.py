@@ -2,12 +2,13 @@
 
 import pytest
 
-from meshpacs.archive.index.stored_corrections import IDENTITY, Rule, write_rule
+from meshpacs.archive.index.stored_corrections import Rule, write_rule
 from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME, first_text
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.patients.views import Relation
 from meshpacs.transcoding.corrections import text_values
+from meshpacs.transcoding.former_patient import IDENTITY
 from tests.features.practice_software.results.practice import image
 from tests.node.rejections.sent_files import send
 from tests.node.whole_nodes import local_mesh

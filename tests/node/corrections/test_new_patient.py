@@ -1,4 +1,4 @@
-"""A study that is given to another patient gets her sex and issuer. Staff are told what stays."""
+"""A study that is given to another patient gets her sex and issuer."""
 
 import pytest
 
@@ -7,7 +7,6 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.corrections.findings import correction_findings
-from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
 from meshpacs.web.users import UserRole
 from tests.features.practice_software.results.practice import image
 from tests.node.corrections.test_patient_corrections import correct
@@ -42,7 +41,7 @@ def schedule(node):
     save_entry(node.home, entry, "")
 
 
-async def test_the_study_takes_her_sex_and_both_previews_say_what_stays(nord, tmp_path):
+async def test_the_study_takes_her_sex_and_both_previews_say_what_is_emptied(nord, tmp_path):
     await send(nord, image("1.1", PatientSex="F"))
     await send(nord, image("1.2", **KARL | HIS))
     preview = await correct(nord, "1.2", confirmed=False, **EVA)
@@ -51,12 +50,13 @@ async def test_the_study_takes_her_sex_and_both_previews_say_what_stays(nord, tm
     output = " ".join(map(str, _change_lines(to_json(preview))))
     assert "PatientSex: F (was M)" in output
     assert "<bdi>F</bdi>" in page
+    assert changes(preview)["PatientAge"] == ""
     for text in (page, output):
-        assert "former patient stay in the images: age, postal address." in text
+        assert "076Y" in text
     done = await correct(nord, "1.2", **EVA)
-    assert (done.studies, done.staying) == (preview.studies, preview.staying)
+    assert done.studies == preview.studies
     undone = await correct(nord, "1.2")
-    assert (changes(undone)["PatientSex"], undone.staying) == ("M", ())
+    assert (changes(undone)["PatientSex"], changes(undone)["PatientAge"]) == ("M", "076Y")
 
 
 async def test_the_sex_is_the_typed_one_or_her_newest_or_that_of_her_worklist_entry(nord):
@@ -64,7 +64,7 @@ async def test_the_sex_is_the_typed_one_or_her_newest_or_that_of_her_worklist_en
         return await correct(nord, "1.2", confirmed=False, **EVA, **more)
 
     await send(nord, image("1.2", **KARL | HIS))
-    assert "sex" in (await preview()).staying
+    assert changes(await preview())["PatientSex"] == ""
     schedule(nord)
     assert changes(await preview())["PatientSex"] == "F"
     await send(nord, image("1.3", PatientSex="O", StudyDate="20250101"))
@@ -78,16 +78,17 @@ async def test_a_fixed_name_or_an_identified_patient_has_no_former_patient(nord)
     await send(nord, image("1.2", PatientName="Müler^Eva", **HIS))
     await send(nord, image("1.3", PatientName="Unknown", PatientID="T1", **HIS))
     fixed = await correct(nord, "1.2", name="Müller, Eva")
-    assert ([*changes(fixed)], fixed.staying) == (["PatientName"], ())
-    assert (await correct(nord, "1.3", confirmed=False, **EVA)).staying == ()
+    assert [*changes(fixed)] == ["PatientName"]
+    assert "PatientAge" not in changes(await correct(nord, "1.3", confirmed=False, **EVA))
 
 
-async def test_values_that_are_the_new_patients_own_are_not_named(nord):
+async def test_her_sex_stays_if_it_is_the_former_patients_too(nord):
     await send(nord, image("1.1", PatientSex="M"))
     await send(nord, image("1.2", **KARL | HIS))
-    assert (await correct(nord, "1.2", **EVA)).staying == ("age", "address")
+    assert "PatientSex" not in changes(await correct(nord, "1.2", **EVA))
     back = await correct(nord, "1.2", number="8", name="Maier, Karl", birth_date="1950-01-01")
-    assert back.staying == ()
+    assert changes(back)["PatientAge"] == "076Y"
+    assert nord.service.context.archive.correction("1.2") == ()
 
 
 async def test_an_outside_issuer_may_be_ours_until_one_is_configured(mesh):
@@ -97,15 +98,6 @@ async def test_an_outside_issuer_may_be_ours_until_one_is_configured(mesh):
     await send(nord, image("1.1"))
     view = await correct(nord, "1.2", number="7")
     assert changes(view)["IssuerOfPatientID"] == nord.service.patients.own_issuer
-
-
-async def test_only_the_values_of_the_corrected_series_are_named(nord):
-    await send(nord, image("1.2", **KARL | HIS))
-    await send(nord, image("1.2", 2, SeriesInstanceUID="1.2.2", PatientSize="1.8", **KARL))
-    values = typed_values(EVA["name"], "7", EVA["birth_date"], None)
-    corrections = nord.service.patient_corrections
-    view = await corrections.correct("1.2", "", values, StudyPart(("1.2.2",)), confirmed=False)
-    assert view.staying == ("size",)
 
 
 @pytest.mark.parametrize("is_examined", [True, False])

@@ -53,6 +53,25 @@ async def test_the_leaves_of_an_image_prove_its_content_and_contain_its_frames(c
     assert data[start : start + length] == CT.PixelData
 
 
+async def test_a_visitor_gets_the_frames_but_nothing_of_a_former_patient(clinic, tmp_path) -> None:
+    file = pydicom.dcmread(io.BytesIO(file_of("CT_small.dcm", SOPInstanceUID="1.2.9")))
+    file.private_block(0x71, "VENDOR", create=True).add_new(1, "OB", b"CompressedSamples^CT1" * 400)
+    await send(clinic.node, file)
+    image = f"/dicomweb/studies/{STUDY}/series/{SERIES}/instances/1.2.9"
+    assert (await (await clinic.opened()).ask(f"{image}/bulkdata/00711001")).status == 200
+    values = typed_values("Muster, Eva", "7", "1964-02-29", None)
+    await clinic.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
+    viewer = await clinic.opened(decisions=frozenset(clinic.service.share_rules.decisions(STUDY)))
+    metadata = zlib.decompress((await viewer.ask(f"/series/{SERIES}/metadata")).body)
+    assert b"Muster" in metadata
+    assert not any(trace in metadata for trace in (b"CompressedSamples", b"ABCD1234"))
+    for described in (await viewer.ask(f"/series/{SERIES}/instances")).lines:
+        assert (described["leaves"], described["frames"]) == ("", None)
+        assert (await viewer.ask(f"/leaves/{described['root']}/0")).status == 404
+    assert (await viewer.ask(f"{image}/bulkdata/00711001")).status == 400
+    assert CT.PixelData in (await viewer.ask(f"{image}/frames/1")).body
+
+
 async def test_leaves_and_frames_are_compressed_for_a_page_that_asks_for_it(clinic) -> None:
     viewer = await clinic.opened()
     (image,) = (await viewer.ask(f"/series/{SERIES}/instances")).lines

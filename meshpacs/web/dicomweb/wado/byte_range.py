@@ -60,7 +60,7 @@ async def stored_value(study: OpenStudy, entry: InstanceEntry, name: str) -> Val
     size = entry.size_bytes
     syntax = entry.transfer_syntax
     found = await trio.to_thread.run_sync(find_bulk_value, read, size, syntax, name)
-    if found is None:
+    if found is None or await study.is_emptied(entry, int(name[:8], 16)):
         raise LocalFault(
             f"The instance has no bulk data {name}.", "Use a BulkDataURI of the metadata."
         )
