@@ -42,12 +42,19 @@ class ReviewOptions:
 
     tick: tuple[str, ...] = ()
     untick: tuple[str, ...] = ()
+    allow_faces: tuple[str, ...] = ()
     save: Path | None = None
     load: Path | None = None
 
 
-def word_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add `--tick` and `--untick`."""
+def decision_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--tick`, `--untick` and `--allow-faces`."""
+    command = click.option(
+        "--allow-faces",
+        multiple=True,
+        metavar="MODALITY",
+        help="Include the series of this modality that may show a face.",
+    )(command)
     for name, does in (
         ("--untick", "Replace these words with X."),
         ("--tick", "Keep these words."),
@@ -59,7 +66,7 @@ def word_options(command: Callable[..., Any]) -> Callable[..., Any]:
 def review_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options for a node's review."""
 
-    @word_options
+    @decision_options
     @click.option(
         "--save",
         help="Write the review there, as tables and pictures.",
@@ -95,7 +102,8 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
     if options.save and not (options.load and options.load.resolve() == options.save.resolve()):
         _check_applied(options.save, view)
     from_tables = read_tables(options.load, view) if options.load else {}
-    for decisions in (from_tables, {"tick": options.tick, "untick": options.untick}):
+    typed = {"tick": options.tick, "untick": options.untick, "allow_faces": options.allow_faces}
+    for decisions in (from_tables, typed):
         if any(decisions.values()):
             body = {"name": name, "decisions": decisions}
             view = client.post("/v1/reviews/decide", body, answer_s=None)
@@ -186,6 +194,11 @@ def review_lines(view: Json) -> Lines:
         yield from listed(
             [f"{series['id']} {series['modality']} {series['description']}" for series in waiting]
         )
+    faces = [series for series in view["series"] if series["why"] == "may_show_face"]
+    if faces:
+        modalities = sorted({series["modality"] or "OT" for series in faces})
+        options = " ".join(f"--allow-faces {modality}" for modality in modalities)
+        yield f"Faces: {len(faces)} series may show one. To include them, add {options}."
     for key in view["warnings"]:
         yield warning(labels("review")[key])
     if lacking := [

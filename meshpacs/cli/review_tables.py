@@ -19,7 +19,7 @@ from meshpacs.admin_client.wording import labels
 from meshpacs.cli.output import Json
 from meshpacs.common.disk import disk_faults, write_durably
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.table_files import at_line, read_table, set_aside
+from meshpacs.common.table_files import at_line, plain_heading, read_table, set_aside
 from meshpacs.deidentification import pseudonym_table
 from meshpacs.deidentification.pseudonym_table import PseudonymRow
 
@@ -29,6 +29,11 @@ INDEX = "index.html"
 DIGESTS = ".written"
 
 WORKBOOKS = (".xlsx", ".xls", ".ods", ".numbers")
+
+WAITING = {
+    "may_have_text": " (left out until it is looked at)",
+    "may_show_face": " (left out until faces are allowed)",
+}
 
 YES = frozenset({"x", "yes", "y", "ja", "j", "1", "true", "wahr"})
 NO = frozenset({"", "no", "n", "nein", "0", "false", "falsch"})
@@ -50,8 +55,9 @@ identifies nobody. The others become X.
 line into the column <b>masks</b> of <a href="series.csv">series.csv</a>. Each mask is left, top,
 width and height. OCR suspects text in the yellow frames, which are <b>not</b> masked: if it is
 text, copy it from <b>suspects</b> to <b>masks</b>.
-<li>There, put an x under <b>looked_at</b> or <b>leave_out</b>. Save both tables as CSV, and repeat
-the commandOPTION.</ol>
+<li>There, put an x under <b>looked_at</b> or <b>leave_out</b>. One x under <b>allow_faces</b>
+includes all series of that modality that may show a face.
+<li>Save both tables as CSV, and repeat the commandOPTION.</ol>
 SECTIONS
 <script>
 for (const section of document.querySelectorAll("section")) {
@@ -96,18 +102,25 @@ def write_tables(
          word["example"], _word_id(word["word"]))
         for word in view["words"]
     )  # fmt: skip
+    # One x for each modality, so that removing it takes the decision back.
+    with_allowed_faces = {
+        series["modality"]: series["id"]
+        for series in reversed(view["series"])
+        if series["may_show_face"] and not series["waits_for_face"]
+    }.values()
     series_rows = (
         (series["id"], _mark(is_set=series["is_looked_at"]),
          _mark(is_set=series["why"] == "chosen"), _cell(series["masks"]),
-         _mark(is_set=series["why"] == "may_have_text"), series["modality"],
+         _mark(is_set=series["why"] in WAITING), series["modality"],
          series["description"], series["model"], f"{series['columns']}x{series['rows']}",
-         series["instances"], series["version"], _cell(series["suspects"]))
+         series["instances"], series["version"], _cell(series["suspects"]),
+         _mark(is_set=series["may_show_face"]), _mark(is_set=series["id"] in with_allowed_faces))
         for series in view["series"]
     )  # fmt: skip
     head = "id looked_at leave_out masks waits modality description model size instances version"
     tables = {
         WORDS: _csv("keep word patients attribute example id", words),
-        SERIES: _csv(f"{head} suspects", series_rows),
+        SERIES: _csv(f"{head} suspects may_show_face allow_faces", series_rows),
         pseudonym_table.FILE: pseudonym_table.table_file(pseudonyms),
     }
     with disk_faults(folder):
@@ -206,7 +219,7 @@ def _section(series: Json, paths: Sequence[str]) -> str:
         for path in paths
     )
     title = escape(" · ".join(filter(None, map(series.get, ("id", "modality", "description")))))
-    waits = " (left out until it is looked at)" if series["why"] == "may_have_text" else ""
+    waits = WAITING.get(series["why"], "")
     field = f'<label>masks <input value="{_cell(series["masks"])}"></label>'
     missing = f"<p>{escape(text)}</p>" if (text := missing_text(series)) else ""
     return f"<section><h2>{title}{waits}</h2>{missing}{field}<div>{pictures}</div></section>"
@@ -251,9 +264,17 @@ def read_tables(folder: Path, view: Json) -> Json:
             decisions["tick" if keep else "untick"].append(word["word"])
     all_series = {series["id"]: series for series in view["series"]}
     columns = "looked_at", "leave_out", "masks", "version"
-    for line, row in _rows(folder / SERIES, "s[0-9a-f]{12}", *columns):
+    faces: dict[str, list[tuple[Json, bool]]] = defaultdict(list)
+    for line, row in _rows(folder / SERIES, "s[0-9a-f]{12}", *columns, optional="allow_faces"):
+        series = all_series.get(row["id"])
         with _at(folder / SERIES, line):
-            _decide_series(row, all_series.get(row["id"]), decisions)
+            _decide_series(row, series, decisions)
+            if series and series["may_show_face"] and "allow_faces" in row:
+                faces[series["modality"]].append((series, _is_marked(row["allow_faces"])))
+    for modality, rows in faces.items():
+        is_allowed = any(is_marked for _, is_marked in rows)
+        if any(series["waits_for_face"] == is_allowed for series, _ in rows):
+            decisions["allow_faces" if is_allowed else "withhold_faces"].append(modality)
     return {name: choices for name, choices in decisions.items() if choices}
 
 
@@ -280,9 +301,13 @@ def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) ->
             decisions["looked_at" if looked_at else "not_looked_at"].append(key)
 
 
-def _rows(file: Path, id_form: str, *names: str) -> Iterator[tuple[int, dict[str, str]]]:
-    """Yield each row's line number, and its id and the named cells."""
+def _rows(
+    file: Path, id_form: str, *names: str, optional: str = ""
+) -> Iterator[tuple[int, dict[str, str]]]:
+    """Yield each row's line number, and its id and the named cells. `optional` may be missing."""
     table = read_table(file, ["id"], errors="replace")
+    if optional and plain_heading(optional) in map(plain_heading, table.headings):
+        names = (*names, optional)
     seen = dict[str, dict[str, str]]()
     columns = {name: table.column(name) for name in ("id", *names)}
     for table_row in table.rows:

@@ -36,8 +36,15 @@ ENHANCED = frozenset({"2.1", "4.1", "130", "30"})
 
 HEAD_WORDS = frozenset(
     """head brain skull face neck headneck orbit sinus jaw wholebody kopf schadel schaedel hirn
-    gehirn hals nnh cct""".split()  # noqa: SIM905
+    gehirn hals nnh cct cranium cranial craniofacial cerebral facial maxillofacial mandible dental
+    orbits orbita sinuses pituitary hypophyse neurocranium gesicht gesichtsschadel gesichtsschaedel
+    kiefer ganzkorper ganzkoerper""".split()  # noqa: SIM905
 )
+
+VOLUMES = SLICES | {"13.1.1", "13.1.2"}
+"""Images from which a face can be rendered. The further two are 3D X-ray images."""
+
+PHOTOGRAPH = "77.1.4"
 
 METHODS = {
     "113100": "Basic Application Confidentiality Profile",
@@ -75,8 +82,6 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
 
             picture = picture_of(source, pixels)
     modality = source.text("Modality")[:16]
-    about = ("BodyPartExamined", "StudyDescription", "SeriesDescription", "ProtocolName")
-    is_head = not HEAD_WORDS.isdisjoint(split_words(" ".join(map(source.text, about))))
     series = Series(
         study_uid=source.text("StudyInstanceUID"),
         series_uid=source.text("SeriesInstanceUID"),
@@ -89,7 +94,7 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
         columns=pixels.columns if pixels else 0,
         rows=pixels.rows if pixels else 0,
         may_have_text=pixels is not None and _may_have_text(source, pixels),
-        may_show_face=modality == "XC" or (is_head and _kind(source) in SLICES),
+        may_show_face=pixels is not None and _may_show_face(source),
         missing=cleaner.vendor.missing() if why is None else (),
         lost=tuple(sorted(cleaner.lost | cleaner.vendor.lost())),
     )
@@ -195,6 +200,18 @@ def _refusal(source: Attributes, syntax: str) -> Why | None:
     if len(parts) > 5 or not all(part.isascii() and part.isdigit() for part in parts):
         return Why.UNKNOWN_CLASS
     return None
+
+
+def _may_show_face(source: Attributes) -> bool:
+    """Whether an image is a photograph, or a head scan by its descriptions."""
+    kind = _kind(source)
+    modality = source.text("Modality")
+    if modality == "XC" or kind == PHOTOGRAPH:
+        return True
+    is_rendering = kind.partition(".")[0] == "7" and modality in {"CT", "MR"}
+    about = ("BodyPartExamined", "StudyDescription", "SeriesDescription", "ProtocolName")
+    is_head = not HEAD_WORDS.isdisjoint(split_words(" ".join(map(source.text, about))))
+    return is_head and (kind in VOLUMES or is_rendering)
 
 
 def _may_have_text(source: Attributes, pixels: Pixels) -> bool:

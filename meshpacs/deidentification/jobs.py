@@ -22,6 +22,7 @@ class Why(StrEnum):
     NEEDS_PIXEL = "needs_pixel"
     UNDECODABLE = "undecodable"
     MAY_HAVE_TEXT = "may_have_text"
+    MAY_SHOW_FACE = "may_show_face"
     CHOSEN = "chosen"
     DUPLICATE = "duplicate"
     TWO_PATIENTS = "two_patients"

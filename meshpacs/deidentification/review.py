@@ -217,7 +217,6 @@ class Review:
             )
             images = [view for view in shown if view.may_have_text or view.pictures]
             warnings = {
-                "faces": any(view.may_show_face and not view.why for view in shown),
                 "no_ocr": any(not view.is_searched for view in images),
                 "no_pictures": not self._workers.pool.renderable,
                 "vendor_values": any(view.missing and not view.why for view in shown),

@@ -57,7 +57,7 @@ _decode_found = msgspec.json.Decoder(FoundText | tuple[Box, ...]).decode
 
 
 class _Choice(Mutable):
-    """The decisions about one series."""
+    """The decisions about one series, or about the faces in all series of a modality."""
 
     added: set[Box] = field(default_factory=set)
     removed: set[Box] = field(default_factory=set)
@@ -66,6 +66,7 @@ class _Choice(Mutable):
     """The digest of the series' instances at the time when a person checked it."""
     seen: set[Box] = field(default_factory=set)
     """The suspects that the series had at that time."""
+    allows_faces: bool = False
 
 
 class Instance(NamedTuple):
@@ -200,6 +201,11 @@ def _choice(con: Connection, series: str) -> _Choice:
     return msgspec.json.decode(row[0], type=_Choice) if row else _Choice()
 
 
+def _faces_key(modality: str) -> str:
+    """The name of the choice about faces, which similar series share."""
+    return f"faces {modality.upper() or 'OT'}"
+
+
 def _found_text(answers: Sequence[bytes | None], facts: Series) -> tuple[set[Box], set[Box], bool]:
     """OCR's masks and suspects in a series, and whether it has searched each picture in full.
 
@@ -238,6 +244,9 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
         # OCR can miss text where images lie over each other, so each needs a picture of its own.
         is_each_searched = is_searched and instances == len(read)
         needs_check = bool(suspects) or (facts.may_have_text and not is_each_searched)
+        waits_for_face = (
+            facts.may_show_face and not _choice(con, _faces_key(facts.modality)).allows_faces
+        )
         if refusal:
             why = Why(refusal)
         elif len(patient_ids[own_scope]) > 1:
@@ -246,6 +255,8 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
             why = Why.CHOSEN
         elif needs_check and not is_looked_at:
             why = Why.MAY_HAVE_TEXT
+        elif waits_for_face:
+            why = Why.MAY_SHOW_FACE
         else:
             why = None
         shown = (digest, sorted(found), *sorted(suspects))
@@ -265,6 +276,7 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
             masks=tuple(sorted(found - choice.removed | choice.added)),
             may_have_text=facts.may_have_text,
             may_show_face=facts.may_show_face,
+            waits_for_face=waits_for_face,
             is_searched=is_searched,
             is_looked_at=is_looked_at,
             why=why,
@@ -278,7 +290,7 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
 
 def can_be_taken(series: SeriesView) -> bool:
     """Whether a series is included, or could be included by a decision."""
-    return series.why in {None, Why.CHOSEN, Why.MAY_HAVE_TEXT}
+    return series.why in {None, Why.CHOSEN, Why.MAY_HAVE_TEXT, Why.MAY_SHOW_FACE}
 
 
 def left_out(con: Connection, series: Sequence[SeriesView]) -> list[LeftOutView]:
@@ -386,6 +398,10 @@ def decide(con: Connection, decisions: Decisions) -> None:
         choice(key).seen = set(known[key].suspects)
     for key in decisions.not_looked_at:
         choice(key).looked_at = None
+    for modality in decisions.allow_faces:
+        choices[_faces_key(modality)] = _Choice(allows_faces=True)
+    for modality in decisions.withhold_faces:
+        choices[_faces_key(modality)] = _Choice()
     changed = ((key, encode(value)) for key, value in choices.items())
     con.executemany("REPLACE INTO choices VALUES (?, ?)", changed)
 

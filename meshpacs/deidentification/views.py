@@ -30,6 +30,8 @@ class SeriesView(Frozen, kw_only=True):
     masks: tuple[Box, ...]
     may_have_text: bool
     may_show_face: bool
+    waits_for_face: bool
+    """Whether it may show a face, and nobody has allowed faces in series of its modality."""
     is_searched: bool
     """Whether OCR has read all its pictures."""
     is_looked_at: bool
@@ -71,7 +73,7 @@ class ReviewView(Frozen, kw_only=True):
     """The series, those with burned-in text first."""
     left_out: tuple[LeftOutView, ...]
     warnings: tuple[str, ...]
-    """Warning codes: `faces`, `no_ocr`, `no_pictures`, `vendor_values`, `lost_values`."""
+    """Warning codes: `no_ocr`, `no_pictures`, `vendor_values`, `lost_values`."""
     fault: str = ""
     """Why the preparation has stopped."""
 
@@ -94,6 +96,9 @@ class Decisions(Frozen, forbid_unknown_fields=True):
     take_back: tuple[str, ...] = ()
     looked_at: tuple[str, ...] = ()
     not_looked_at: tuple[str, ...] = ()
+    allow_faces: tuple[str, ...] = ()
+    """Modalities whose series may leave although they may show a face. A missing one is `OT`."""
+    withhold_faces: tuple[str, ...] = ()
     not_ticked: tuple[str, ...] = ()
     """Words whose checkbox is empty.
 

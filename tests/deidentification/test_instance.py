@@ -224,3 +224,17 @@ def test_a_copy_has_no_error_that_its_original_lacks(name, tmp_path):
     original = get_testdata_file(name)
     (tmp_path / "copy").write_bytes(cleaned_file(pydicom.dcmread(original), is_checked=True))
     assert errors(tmp_path / "copy") <= errors(original)
+
+
+@pytest.mark.parametrize(
+    ("values", "may_show_face"),
+    [
+        ({"BodyPartExamined": "KNEE"}, False),
+        ({"StudyDescription": "CT Gesichtsschädel"}, True),
+        ({"SOPClassUID": "1.2.840.10008.5.1.4.1.1.77.1.4", "Modality": "OT"}, True),
+        ({"SOPClassUID": "1.2.840.10008.5.1.4.1.1.7", "SeriesDescription": "Head 3D"}, True),
+        ({**ULTRASOUND, "BodyPartExamined": "NECK"}, False),
+    ],
+)
+def test_photographs_head_scans_and_their_renderings_may_show_a_face(values, may_show_face):
+    assert inspected(image(**values)).series.may_show_face is may_show_face

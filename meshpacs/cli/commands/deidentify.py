@@ -10,7 +10,7 @@ from meshpacs.admin_client.wording import labels, plural
 from meshpacs.cli.node_command import Answer, Output, json_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Lines, ask, listed, print_lines, progress_text, warning
-from meshpacs.cli.review import POLL_S, aside_lines, remark_lines, review_lines, word_options
+from meshpacs.cli.review import POLL_S, aside_lines, decision_options, remark_lines, review_lines
 from meshpacs.common.errors import LocalFault, ungrouped
 
 COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies of DICOM files."}}
@@ -31,7 +31,7 @@ COMMANDS = {"Research and teaching": {"deidentify": "Write de-identified copies 
     help="A file with the key, which gives the same pseudonyms again. It is created if it does "
     "not exist.",
 )
-@word_options
+@decision_options
 def deidentify(
     source: Path,
     target: Path,
@@ -40,6 +40,7 @@ def deidentify(
     key: Path | None,
     tick: tuple[str, ...],
     untick: tuple[str, ...],
+    allow_faces: tuple[str, ...],
 ) -> Output:
     """Write de-identified copies of the DICOM files in IN to the folder OUT.
 
@@ -47,7 +48,7 @@ def deidentify(
         meshpacs deidentify scans copies
         meshpacs deidentify scans copies --tick 'thorax siemens' --key study.key
 
-    Words in texts become X, and images that may have text in their pixels are left out, until you
+    Words in texts become X, and images that may show text or a face are left out, until you
     have reviewed them: open index.html in the folder of the review, and then repeat the command.
     That also continues after an interruption. The copies are pseudonymised, not anonymous. Exits
     with 1 if an instance is left out.
@@ -57,9 +58,9 @@ def deidentify(
     if key and not key.exists():
         _announce_new_file(key)
     folder = review or Path(f"{target.resolve()}.review")
-    words = {"tick": tick, "untick": untick}
+    typed = {"tick": tick, "untick": untick, "allow_faces": allow_faces}
     with progress_text("inspecting") as show_progress, ungrouped():
-        done = trio.run(_run, source, target, folder, key, words, show_progress)
+        done = trio.run(_run, source, target, folder, key, typed, show_progress)
     yield Answer(done, incomplete=any(file["why"] != "not_dicom" for file in done["left_out"]))
     yield from _lines(done)
     if key and done["is_new_key"]:
@@ -92,7 +93,7 @@ async def _run(
     target: Path,
     folder: Path,
     key: Path | None,
-    words: Json,
+    typed: Json,
     show_progress: Callable[[str], None],
 ) -> Json:
     import msgspec
@@ -132,7 +133,7 @@ async def _run(
             edited = edited_tables(folder)
             if has_tables(folder):
                 await decide(read_tables(folder, to_json(await review.view())))
-            await decide(words)
+            await decide(typed)
             await folders.inspect()
             view = to_json(await review.view())
             rows = await folders.pseudonyms()

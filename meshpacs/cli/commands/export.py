@@ -81,7 +81,9 @@ def export(
     if bool(studies) == bool(patient):
         raise click.UsageError("Name studies or keys after the folder, or use --patient or --all.")
     if review != ReviewOptions() and not deidentify:
-        raise click.UsageError("--tick, --untick, --save and --load need --deidentify.")
+        raise click.UsageError(
+            "--tick, --untick, --allow-faces, --save and --load need --deidentify."
+        )
     body: Json = {"studies": studies, "patient": patient, "language": language}
     view: Json = {}
     if deidentify:

@@ -174,6 +174,8 @@ class PatientCorrections(Component):
             checked = await self._check_given(
                 rows, values, local_only=is_listed or local_only, is_merge=is_merge
             )
+            if _replaces_any(rows, values):  # these sources leave out a sex that stays
+                values = {SEX: first_text(rows[0].record, SEX), **values}
         else:
             checked = await self._check_typed(rows, values)
             values = checked.values
@@ -294,9 +296,7 @@ class PatientCorrections(Component):
         return _CheckedValues(values, differing)
 
     async def _check_typed(
-        self,
-        rows: Collection[Match],
-        values: Mapping[int, str]
+        self, rows: Collection[Match], values: Mapping[int, str]
     ) -> _CheckedValues:
         """Check the values that staff have typed, and add the new patient's issuer and sex."""
         new_patient = self._new_patient
@@ -306,7 +306,7 @@ class PatientCorrections(Component):
         differing = await self._check_one_person(rows, values, others, own_alternative=own_id)
         sex = "" if SEX in values else await new_patient.sex(rows, values, others)
         # A former patient's sex is emptied, so the new one's is needed even if it is equal.
-        is_replaced = any(replaces_person(r.record, corrected(r.record, values)) for r in rows)
+        is_replaced = _replaces_any(rows, values)
         if sex and (is_replaced or any(first_text(row.record, SEX) != sex for row in rows)):
             values = {**values, SEX: sex}
         issuers = {patient_id_in(row.record).issuer for row in rows}
@@ -580,6 +580,10 @@ class PatientCorrections(Component):
             compare(other, patient, Ids.LINKED).is_probable_and_no_twin for other in known
         ):
             raise _two_people(patient.patient_id, known[-1], moved=True)
+
+
+def _replaces_any(rows: Collection[Match], values: Mapping[int, str]) -> bool:
+    return any(replaces_person(row.record, corrected(row.record, values)) for row in rows)
 
 
 def _other_issuers(patient_id: PatientId, other: StudyPatient, own_id: PatientId) -> LocalFault:

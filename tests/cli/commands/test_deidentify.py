@@ -17,7 +17,7 @@ from tests.deidentification.samples import ULTRASOUND, as_file, image, read
 def folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "in").mkdir()
-    (tmp_path / "in" / "ct").write_bytes(as_file(image(SeriesDescription="=Schädel 007 Wendelin")))
+    (tmp_path / "in" / "ct").write_bytes(as_file(image(SeriesDescription="=Hüfte 007 Wendelin")))
     (tmp_path / "in" / "us").write_bytes(as_file(image("1.9.2.1", **ULTRASOUND)))
     (tmp_path / "in" / "letter.txt").write_text("Dear colleague")
     return tmp_path
@@ -65,20 +65,20 @@ def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(fol
     left_out = {each["path"].rpartition("/")[2]: each["why"] for each in done["left_out"]}
     assert done["is_new_key"]
     assert left_out == {"us": "may_have_text", "letter.txt": "not_dicom"}
-    assert copies(folder / "out")["CT"].SeriesDescription == "=Schädel X X"
+    assert copies(folder / "out")["CT"].SeriesDescription == "=Hüfte X X"
 
     words, series = folder / "out.review" / "words.csv", folder / "out.review" / "series.csv"
     edit(words, lambda row: {"keep": "" if row["word"] == "wendelin" else "Ja"})
     edit(series, lambda row: {"looked_at": "x", "masks": "0 0 8 1"} if row["waits"] else {})
     assert run("in", "out")["written"] == 2
-    assert copies(folder / "out")["CT"].SeriesDescription == "=Schädel 007 X"
+    assert copies(folder / "out")["CT"].SeriesDescription == "=Hüfte 007 X"
     assert copies(folder / "out")["US"].PixelData[:18] == bytes(16) + b"\1\2"
 
     edit(series, lambda row: {"leave_out": "x"} if row["modality"] == "US" else {})
     done = run("in", "out")
     assert (done["written"], done["unchanged"], [*copies(folder / "out")]) == (0, 1, ["CT"])
 
-    assert run("in", "out", "--untick", "schädel")["written"] == 1
+    assert run("in", "out", "--untick", "hüfte")["written"] == 1
     assert copies(folder / "out")["CT"].SeriesDescription == "=X 007 X"
 
     assert not run("in", "again", "--key", "key")["is_new_key"]
@@ -89,6 +89,31 @@ def test_the_copies_follow_the_tables_and_a_repeated_run_writes_only_changes(fol
     assert "another key" in run("in", "out", "--key", "other")
     edit(words, lambda row: {"keep": "perhaps"})
     assert "line 2: 'perhaps' is neither x nor empty" in run("in", "out")
+
+
+@pytest.mark.expensive
+def test_a_series_that_may_show_a_face_waits_and_one_tick_serves_its_modality(folder):
+    heads = folder / "heads"
+    heads.mkdir()
+    for number, modality in enumerate(("CT", "CT", "MR")):
+        data = image(f"1.9.{number}.1", Modality=modality, BodyPartExamined="HEAD")
+        (heads / str(number)).write_bytes(as_file(data))
+
+    def leaving(*options):
+        run("heads", "out", *options)
+        return sorted(read(path.read_bytes()).Modality for path in folder.glob("out/**/*.dcm"))
+
+    told = CliRunner().invoke(deidentify, ["heads", "out"]).output
+    assert "3 series may show one. To include them, add --allow-faces CT --allow-faces MR" in told
+    table = folder / "out.review" / "series.csv"
+    edit(table, lambda _: {"looked_at": "x"})
+    assert leaving() == []
+    marks = iter(("", "x"))
+    edit(table, lambda row: {"allow_faces": next(marks)} if row["modality"] == "CT" else {})
+    assert leaving() == ["CT", "CT"]
+    assert leaving("--allow-faces", "mr") == ["CT", "CT", "MR"]
+    edit(table, lambda row: {"allow_faces": ""} if row["modality"] == "CT" else {})
+    assert leaving() == ["MR"]
 
 
 @pytest.mark.parametrize(

@@ -14,9 +14,12 @@ import trio.testing
 from meshpacs.common.disk import disk_fault
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.web.sharing import viewers
 from meshpacs.web.sharing.http_tunnel import pack_event
-from tests.web.sharing.clinic import CT, IMAGE, MR, OTHER_SERIES, SERIES, STUDY
+from tests.deidentification.samples import as_file, read
+from tests.features.reports.test_report_states import send
+from tests.web.sharing.clinic import CT, IMAGE, MR, OTHER_SERIES, SERIES, STUDY, file_of
 from tests.web.sharing.viewer import ADDRESS, Viewer
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -53,10 +56,10 @@ async def test_the_leaves_of_an_image_prove_its_content_and_contain_its_frames(c
     assert data[start : start + length] == CT.PixelData
 
 
-async def test_a_visitor_gets_the_frames_but_nothing_of_a_former_patient(clinic, tmp_path) -> None:
-    file = pydicom.dcmread(io.BytesIO(file_of("CT_small.dcm", SOPInstanceUID="1.2.9")))
+async def test_a_visitor_gets_the_frames_but_nothing_of_a_former_patient(clinic) -> None:
+    file = read(file_of("CT_small.dcm", SOPInstanceUID="1.2.9"))
     file.private_block(0x71, "VENDOR", create=True).add_new(1, "OB", b"CompressedSamples^CT1" * 400)
-    await send(clinic.node, file)
+    await send(clinic, as_file(file))
     image = f"/dicomweb/studies/{STUDY}/series/{SERIES}/instances/1.2.9"
     assert (await (await clinic.opened()).ask(f"{image}/bulkdata/00711001")).status == 200
     values = typed_values("Muster, Eva", "7", "1964-02-29", None)

@@ -103,6 +103,8 @@ class ReviewViews(Views):
             take_back=values("take_back"),
             looked_at=values("looked_at"),
             not_looked_at=values("not_looked_at"),
+            allow_faces=values("allow_faces"),
+            withhold_faces=values("withhold_faces"),
         )
         await self._node.reviews.decide(name, decisions)
         if not form.get("next"):  # the script saves a tick
