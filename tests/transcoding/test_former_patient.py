@@ -79,6 +79,7 @@ def traces(archive: Archive) -> list[str]:
         ("7 Mayer^Karl 19500101", False),
         ("7 Maier^Karl 19500101", False),
         ("7 Maier^Karl 19500107", False),
+        ("7 Maier^Karl 19510101", False),
         ("7 Schulz^Karl 19500101", False),
         ("K-808 Maier^Karl 19710630", False),
         ("K-808 Maier^Kurt 19500101", False),

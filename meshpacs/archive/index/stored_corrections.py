@@ -78,7 +78,8 @@ def replaces_person(before: Record, after: Record) -> bool:
     if former.number == new.number:
         return reason.is_other
     if reason is Reason.BIRTH_DATE and is_full_name(former.patient_name):
-        return not may_have_wrong_birth_date(former, new)
+        has_one_birthday = former.birth_date[-4:] == new.birth_date[-4:]
+        return not (has_one_birthday or may_have_wrong_birth_date(former, new))
     return reason is Reason.MISTYPED_GIVEN_NAME or contradicts(former, new)
 
 
