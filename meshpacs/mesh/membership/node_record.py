@@ -27,6 +27,9 @@ HOURS_BYTES = 21
 LARGEST_NUMBER = 2**48 - 1
 """Maximum record number: 48 bits, so that a rank fits into 63. Unix seconds need 31."""
 
+LISTS_STEP = 2**32
+"""The rise of the record number with each new version of the lists. No clock catches up with it."""
+
 BrowsersAndBlocked = tuple[tuple[NodeId, ...], tuple[NodeId, ...]]
 
 
@@ -42,7 +45,7 @@ class NodeRecord(Frozen):
     """The record's number, which rises with each new record.
 
     It is at least the Unix time in seconds, so that a node that has lost its files still publishes
-    a higher one.
+    a higher one. See `next_number`.
     """
     chain: StatementChain
     name: str
@@ -73,6 +76,18 @@ class NodeRecord(Frozen):
     """The members that get none of this node's studies."""
     holder_sets: OmittedIfNone[bytes] = None
     """The node's packed `HolderSets` (10.13). One that cannot be read leaves the record valid."""
+    lists_version: OmittedIfNone[int] = None
+    """The number of the newest `list` note that `copy_holders`, `browsers` and `blocked` follow."""
+
+
+def next_number(old: int, now_s: int, *, has_new_lists: bool) -> int:
+    """The number of the record that replaces the one with the number `old`.
+
+    Its upper bits count the versions of the lists. So the records of a node that was set back to a
+    snapshot do not replace one with newer lists, even at members that know nothing of this rule.
+    """
+    versions = min(old // LISTS_STEP + has_new_lists, LARGEST_NUMBER // LISTS_STEP)
+    return max(versions * LISTS_STEP + now_s, old + 1)
 
 
 class KnownRecord(Frozen):

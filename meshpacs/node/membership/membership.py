@@ -4,6 +4,7 @@ Each change of the roster goes to the engine in the same step. Other nodes hear 
 founder's entries only once they are durable.
 """
 
+from collections.abc import Callable
 from difflib import get_close_matches
 
 import trio
@@ -22,7 +23,7 @@ from meshpacs.mesh.membership.founder_chains import Close, Founder, Retire, Revo
 from meshpacs.mesh.membership.gossip import RosterGossip
 from meshpacs.mesh.membership.invite import make_invite, read_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey
-from meshpacs.mesh.membership.node_record import NodeRecord, sign_record
+from meshpacs.mesh.membership.node_record import NodeRecord, next_number, sign_record
 from meshpacs.mesh.protocol.codec import pack
 from meshpacs.mesh.protocol.effects import Effect, KeepRoster
 from meshpacs.mesh.protocol.engine import Engine
@@ -80,6 +81,8 @@ class Membership:
         """The address at which others have reached this node; None keeps the published one."""
         self._mapped_address = ""
         """The router's address and port that are forwarded to this node."""
+        self.version_of_lists: Callable[[int], int | None] = lambda published: published
+        """Returns the version of the lists in the settings; see `ListNotes.version`."""
         self.worker = Worker("node_record", self.publish, RECORD_CHECK_S, delay_s=RECORD_CHECK_S)
         """Publishes the record again if the roster has another one. A restored home receives a
         newer record of itself, but its own configuration is right (PROTOCOL 12.1)."""
@@ -183,15 +186,21 @@ class Membership:
                     away_until_s = old.away_until_s
                 if self._relays is None:
                     relays = old.relays
-                number = max(number, old.number + 1)
             browsers, blocked = context.own_reader_lists()
             holders = context.own_allowed_holders()
-            if known is not None and is_restored:  # a record with newer lists must outrank this one
+            version = None
+            if known is not None:
                 old = known.record
-                browsers = old.browsers
-                blocked = old.blocked
-                holders = old.copy_holders
-                number = old.number + 1
+                published = old.lists_version or 0
+                version = None if is_restored else self.version_of_lists(published)
+                if version is None:  # the settings may be older than the record
+                    browsers = old.browsers
+                    blocked = old.blocked
+                    holders = old.copy_holders
+                    version = published
+                number = next_number(old.number, number, has_new_lists=version > published)
+                if is_restored:  # release 0.9.0 has published newer lists without a step
+                    number = old.number + 1
             record = NodeRecord(
                 node=identity.node,
                 number=number,
@@ -210,6 +219,7 @@ class Membership:
                 browsers=browsers,
                 blocked=blocked,
                 holder_sets=holder_sets if config.copies_least else None,
+                lists_version=version or None,
             )
             if known is not None and replace(record, number=known.record.number) == known.record:
                 return False, []

@@ -200,6 +200,8 @@ class Gate:
         """Callbacks that wait until a feature has hidden a study's erased or rejected images."""
         self.wait_for_key: Callable[[str], Awaitable[None]] | None = None
         """Asks for the key of a locked study, and waits briefly."""
+        self.ask_for_consent: Callable[[str], Awaitable[None]] | None = None
+        """Asks the owner of a copy that lacks consent whether that is still so."""
 
     async def wait_hidden(self, study_uid: str) -> None:
         """Wait until the instances that arrived after their rejection or erasure are hidden."""
@@ -241,8 +243,13 @@ class Gate:
         reader = to.node if isinstance(to, OtherMember) else self._access.node
         if study_uid in self._access.misfiled(reader):
             raise Withheld
-        if not await self._access.unreadable(reader, [study_uid]):
+        unreadable = partial(self._access.unreadable, reader, [study_uid])
+        if not await unreadable():
             return None
+        if isinstance(to, LocalUser) and self.ask_for_consent is not None:
+            await self.ask_for_consent(study_uid)
+            if not await unreadable():
+                return None
         part = await self._executor.read(self._access.own_part, reader, study_uid)
         if part and or_part:
             return part

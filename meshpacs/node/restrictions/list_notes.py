@@ -53,6 +53,21 @@ class ListNotes(Component):
             for field in FIELDS:
                 await self._reconcile(field)
 
+    def version(self, published: int) -> int | None:
+        """The version of the lists in the settings; None while newer ones are still to be applied.
+
+        `published` is the version in this node's newest record, which a relay may have returned
+        after a snapshot. If no member has the notes of that version, the settings count.
+        """
+        applied = {field: self._applied(SETTINGS[field].key) for field in FIELDS}
+        is_own = self._context.node.__eq__
+        if any(max(self._versions(field, is_own)) > applied[field] for field in FIELDS):
+            return None
+        newest = max(applied.values())
+        if newest < published and not self._exchange.compared.issuperset(self._exchange.members()):
+            return None
+        return max(newest, published)
+
     async def _reconcile(self, field: str) -> None:
         key = SETTINGS[field].key
         run = trio.to_thread.run_sync

@@ -19,6 +19,7 @@ from meshpacs.node.patients.views import NotAsked, Unsought
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.earlier_copies import EarlierCopies
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.patient_studies import Coverage, OwnStudiesWhere, StudiesWhere
 from meshpacs.node.restrictions.restrictions import Restrictions
@@ -35,6 +36,8 @@ class No(StrEnum):
     """The study is here by emergency access, or has a restricted patient and an unknown owner."""
     CONFINED = "confined"
     """The study came with a question, and its patient has agreed to nothing else."""
+    NO_CONSENT_ELSEWHERE = "no_consent_elsewhere"
+    """The study is a copy, and its owner lacks a consent. `ReadAccess` keeps it from readers."""
 
 
 OWNER_KEEPS = (No.UNRELEASED, No.RESTRICTED, No.NO_CONSENT)
@@ -44,7 +47,7 @@ BINDING: Mapping[type, tuple[No, ...]] = {
     gate.LocalUser: (),
     # For members, an emergency overrides `RESTRICTED`, and a question overrides `NO_CONSENT`.
     gate.OtherMember: STAYS_INSIDE,
-    gate.CopyHolder: STAYS_INSIDE,
+    gate.CopyHolder: (*STAYS_INSIDE, No.NO_CONSENT_ELSEWHERE),
     gate.LinkVisitor: STAYS_INSIDE,
     gate.CollectionReader: (No.OPTED_OUT, *STAYS_INSIDE),
 }
@@ -59,6 +62,7 @@ class Recipients(Component):
     _consents: Consents
     _unreleased: Collection[str]
     _confined: ConfinedStudies
+    _earlier_copies: EarlierCopies
     _grants: Grants
 
     def _studies(self, no: No, care: Coverage, to: Recipient | None = None) -> Collection[str]:
@@ -69,6 +73,9 @@ class Recipients(Component):
                 return self._unreleased
             case No.NO_CONSENT:
                 return self._without_consent(to)
+            case No.NO_CONSENT_ELSEWHERE:
+                node = to.node if isinstance(to, gate.CopyHolder) else None
+                return self._earlier_copies.not_copied_to(node)
             case No.CONFINED:
                 return self._confined.kept_from(to.node if isinstance(to, OtherMember) else None)
             case No.RESTRICTED_ELSEWHERE:

@@ -15,7 +15,7 @@ from tests.campaigns.lifecycle.images import (
     study_uid,
 )
 from tests.campaigns.lifecycle.model import Receipt
-from tests.campaigns.lifecycle.reading import is_open
+from tests.campaigns.lifecycle.reading import is_open, may_await_consent
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import has_command, needs, step
 from tests.campaigns.lifecycle.versions import (
@@ -228,6 +228,7 @@ def offered_images(world: World, clinic: Clinic, study: int, named: str) -> set[
         *(
             _shown(world, each, study) & world.seen[each].stored - world.seen[each].locked
             for each in others
+            if not may_await_consent(model, study, each)
             if each is clinic or not _may_be_excluded(world, each, study)
         )
     )

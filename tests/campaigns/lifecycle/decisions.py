@@ -50,7 +50,8 @@ async def require_consent(world: World, owner: Clinic) -> None:
     needs(not any(each.binds(owner) for each in world.model.decisions("opt in", by=owner)))
     await owner.command("config", "set", "readers.consent=opt-in")
     await owner.api("/v1/config/reload", {})
-    world.model.decide("opt in", owner, owner.name)
+    shown = {clinic: set(world.seen[clinic].shown) for clinic in world.members.values()}
+    world.model.decide("opt in", owner, owner.name, shown)
 
 
 @step(8)

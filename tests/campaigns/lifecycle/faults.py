@@ -12,6 +12,7 @@ from tests.campaigns.lifecycle.hosts import with_threads
 from tests.campaigns.lifecycle.images import Image, images_in, study_uid
 from tests.campaigns.lifecycle.model import Receipt
 from tests.campaigns.lifecycle.rules import (
+    check_consents_heard,
     check_copied,
     check_deleted,
     check_health,
@@ -100,6 +101,7 @@ async def _wait_long(world: World, days: int) -> None:
     await check_health(world, counts_absence=False)
     check_deleted(world)
     check_copied(world)
+    check_consents_heard(world)
 
 
 async def _wait(world: World, *days: int) -> None:

@@ -31,7 +31,6 @@ from tests.campaigns.lifecycle.additions.rules import check_additions
 from tests.campaigns.lifecycle.additions.steps import addition_steps
 from tests.campaigns.lifecycle.forwarding import check_forwarding, following_receipts
 from tests.campaigns.lifecycle.hosts import Simulation
-from tests.campaigns.lifecycle.known_failures import KNOWN_FAILURES
 from tests.campaigns.lifecycle.pairs.rules import check_effects
 from tests.campaigns.lifecycle.pairs.steps import pair_steps
 from tests.campaigns.lifecycle.pairs.world import PairsWorld
@@ -333,14 +332,6 @@ class Runner:
         return folder
 
 
-def describe_failure(history: History) -> str:
-    """The broken rule and the steps of a shrunk history, with the reason if it is known."""
-    for known in KNOWN_FAILURES:
-        if history.violation and known.resembles(history.violation.rule, history.steps):
-            return f"{history}\n    This looks like a known failure: {known.reason}."
-    return str(history)
-
-
 def _first(error: BaseException) -> BaseException:
     return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
@@ -395,7 +386,7 @@ def _run(options: argparse.Namespace, context: CampaignContext, s3: SeaweedFS | 
     if options.replay:
         runner = Runner(context.folder, context.say, s3, options.subject)
         history = runner.replay(context.seed, read_steps(options.replay))
-        outcome.check(history.violation is None, describe_failure(history))
+        outcome.check(history.violation is None, str(history))
         return outcome
     runner = Runner(context.folder, s3=s3, subject=options.subject)
     for seed in range(context.seed, context.seed + options.histories):
@@ -403,7 +394,7 @@ def _run(options: argparse.Namespace, context: CampaignContext, s3: SeaweedFS | 
         outcome.counts.update(histories=1, steps=len(history.steps))
         kinds.update(step.kind for step in history.steps)
         if history.violation is not None:
-            outcome.failures.append(describe_failure(runner.shrink(history)))
+            outcome.failures.append(str(runner.shrink(history)))
             context.say(outcome.failures[-1])
     own = [kind for kind in KINDS if KINDS[kind].subject == options.subject]
     if options.subject == "keys":

@@ -79,3 +79,26 @@ def is_blocked(model: Model, image: Image, holder: Clinic, by_all_of: list[Clini
         any(all(map(each.binds, by_all_of)) for each in model.decisions("block", holder, owner))
         for owner in model.owners(image.study)
     )
+
+
+def is_earlier_copy_without_consent(model: Model, image: Image, at: Clinic) -> bool:
+    """Whether a holder must withhold a copy that it has had since before its owner's opt-in."""
+    people = people_in(model, image.study)
+    return len(owners := model.owners(image.study)) == 1 and any(
+        each.by in owners - {at}
+        and each.binds(at)
+        and image in (each.value or {}).get(at, ())
+        and not any(consent.about[0] in people for consent in model.decisions("consent"))
+        and not any(receipt.is_inherited for receipt in model.of(image))
+        for each in model.decisions("opt in")
+    )
+
+
+def may_await_consent(model: Model, study: int, at: Clinic) -> bool:
+    """Whether a holder may not have heard yet that a study has its patient's consent."""
+    receipts = [each for each in model.receipts if each.image.study == study]
+    return any(
+        each.by is not at and (receipt.owner is each.by or receipt.is_inherited)
+        for each in model.decisions("opt in")
+        for receipt in receipts
+    )

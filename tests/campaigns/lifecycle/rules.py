@@ -7,7 +7,13 @@ from meshpacs.common.ids import DAY_S
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.images import Image, Version
 from tests.campaigns.lifecycle.locks import check_locks
-from tests.campaigns.lifecycle.reading import is_blocked, is_closed, is_open
+from tests.campaigns.lifecycle.reading import (
+    is_blocked,
+    is_closed,
+    is_earlier_copy_without_consent,
+    is_open,
+    may_await_consent,
+)
 from tests.campaigns.lifecycle.results import check_results
 from tests.campaigns.lifecycle.versions import check_versions, shared_versions
 from tests.campaigns.lifecycle.ways_in import check_ways_in
@@ -122,13 +128,23 @@ async def _patients_are_obeyed(world: World, clinic: Clinic) -> None:
     new = lacking.difference(*(each.stored | each.backed_up for each in world.before.values()))
     copied = new & world.elsewhere(clinic)
     world.require(Rule.CONSENT, not copied, f"{clinic}'s new images {sorted(copied)} have copies")
+    earlier = {image for image in shown if is_earlier_copy_without_consent(model, image, clinic)}
+    for study in {image.study for image in earlier}:
+        if not model.questions_to(clinic, study, clinic):
+            what = f"{clinic}'s users find its earlier copy of study {study}"
+            readable = {image.study for image in earlier & world.seen[clinic].readable}
+            world.require(Rule.CONSENT, study not in readable, what)
+        for reader in set(world.members.values()) - {clinic} - model.owners(study):
+            ways = list(await clinic.leaving(study, reader))
+            world.require(Rule.CONSENT, not ways, f"{clinic} lets its copy {study} out by {ways}")
 
 
 async def _lists_are_obeyed(world: World, clinic: Clinic) -> None:
     model, seen = world.model, world.seen[clinic]
     for study in {image.study for image in seen.shown} if model.lists() else ():
         images = {image for image in seen.shown if image.study == study}
-        if is_open(model, study, clinic, clinic):
+        may_wait = may_await_consent(model, study, clinic) and clinic not in model.owners(study)
+        if is_open(model, study, clinic, clinic) and not may_wait:
             what = f"{clinic} keeps study {study} from its users"
             world.require(Rule.READABLE, images - seen.locked <= seen.readable, what)
         for reader in world.members.values():
@@ -292,6 +308,22 @@ def check_copied(world: World) -> None:
             ):
                 is_copied = any(images <= world.seen[each].shown.keys() for each in others)
                 world.require(Rule.COPIED, is_copied, f"{owner}'s study {study} has no copy")
+
+
+def check_consents_heard(world: World) -> None:
+    """After a long wait, holders show the copies whose owner has the study and a consent."""
+    model = world.model
+    for clinic in world.running if world.is_whole and model.decisions("opt in") else ():
+        seen = world.seen[clinic]
+        for image in seen.shown.keys() - seen.locked:
+            study, owners = image.study, model.owners(image.study)
+            if (
+                all(owner in world.running and image in world.seen[owner].shown for owner in owners)
+                and not any(model.may_be_restricted(study, each) for each in world.running)
+                and is_open(model, study, clinic, clinic)
+            ):
+                what = f"{clinic} withholds {image} in spite of a consent"
+                world.require(Rule.READABLE, image in seen.readable, what)
 
 
 def check_deleted(world: World) -> None:

@@ -19,12 +19,12 @@ from meshpacs.node.replication.fetched_cache import FetchedCache
 from meshpacs.node.replication.last_copies import LastCopies
 from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
+from meshpacs.node.restrictions.earlier_copies import EarlierCopies
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.patient_studies import PatientStudies
-from tests.campaigns.lifecycle.histories import History, Runner, describe_failure
-from tests.campaigns.lifecycle.known_failures import KNOWN_FAILURES
+from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
-from tests.campaigns.lifecycle.world import Rule, Violation
+from tests.campaigns.lifecycle.world import Rule
 from tests.costs import sampled
 
 pytestmark = pytest.mark.timeout(300)
@@ -46,33 +46,13 @@ def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> No
     assert history.violation is None, str(history)
 
 
-class KnownViolationError(AssertionError):
-    """Only this makes the next test an expected failure; another broken rule fails it."""
-
-
-def _expected_to_fail(known):
-    mark = pytest.mark.xfail(reason=known.reason, raises=KnownViolationError, strict=True)
-    return pytest.param(known, marks=mark, id=f"{known.subject}-{known.seed}")
-
-
 @pytest.mark.expensive
-@pytest.mark.parametrize("known", list(map(_expected_to_fail, KNOWN_FAILURES)))
-def test_a_history_with_a_known_failure_holds(tmp_path, known):
-    history = Runner(tmp_path, subject=known.subject).replay(known.seed, read_steps(known.steps))
-    if history.violation and history.violation.rule is known.rule:
-        raise KnownViolationError(str(history))
+def test_a_snapshot_brings_back_no_earlier_list_of_readers(tmp_path: Path) -> None:
+    steps = read_steps("""
+        take_snapshot East; toggle_relay; toggle_relay; receive East 2 B2;
+        limit_browsing East East; toggle_relay; go_back East; change_side East; toggle_relay""")
+    history = Runner(tmp_path, subject="routers").replay(9, steps)
     assert history.violation is None, str(history)
-
-
-@pytest.mark.parametrize("known", KNOWN_FAILURES, ids=lambda known: known.subject)
-def test_only_a_failure_with_the_same_rule_and_steps_is_named_as_known(known):
-    def is_known(rule, steps):
-        return known.reason in describe_failure(History(1, steps, Violation(rule, "")))
-
-    steps = list(read_steps(known.steps))
-    assert is_known(known.rule, steps)
-    assert not is_known(Rule.RUNS, steps)
-    assert not is_known(known.rule, steps[:2])
 
 
 @pytest.mark.slow
@@ -224,6 +204,16 @@ def test_a_lost_opt_out_is_found(
     monkeypatch.setattr(*REVERTED[rule])
     history = runner.replay(FOUND[rule]["seed"], read_steps(FOUND[rule]["steps"]))
     assert history.violation.rule is Rule.OPT_OUT
+
+
+@pytest.mark.release
+@pytest.mark.slow
+def test_an_earlier_copy_that_stays_open_is_found(
+    runner: Runner, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(EarlierCopies, "kept_from", lambda *_: ())
+    steps = read_steps("receive South 1 A1; fetch North 1; require_consent South")
+    assert runner.replay(1, steps).violation.rule is Rule.CONSENT
 
 
 def _without_blocks(self, lists=NodeContext.own_reader_lists):

@@ -12,6 +12,7 @@ from meshpacs.mesh.membership.node_record import (
     LARGEST_NUMBER,
     BadRecord,
     NodeRecord,
+    next_number,
     read_record,
     sign_record,
     write_record,
@@ -125,3 +126,11 @@ def test_the_largest_record_fits_into_a_roster_item() -> None:
     longer = replace(record, relays=(bert.node,) * (limits.MAX_RELAYS + 1))
     with pytest.raises(BadRecord, match="too many relays"):
         read_record(sign_record(bert, mesh.mesh, longer), mesh.mesh)
+
+
+def test_no_later_record_with_earlier_lists_outranks_one_with_new_lists() -> None:
+    now_s = 1_800_000_000
+    newer = next_number(now_s, now_s, has_new_lists=True)
+    assert now_s < next_number(now_s, now_s + 10**9, has_new_lists=False) < newer
+    assert next_number(newer, now_s + 5, has_new_lists=False) == newer + 5
+    assert next_number(LARGEST_NUMBER - 9, now_s, has_new_lists=True) <= LARGEST_NUMBER

@@ -1,5 +1,7 @@
 """A practice that loses its host keeps its lists, and gets its studies back."""
 
+import shutil
+
 import pytest
 
 from meshpacs.node.core.config_change import change_settings
@@ -76,6 +78,32 @@ async def test_a_home_that_awaits_its_notes_publishes_the_lists_that_the_roster_
         assert west.home.restored.exists()
         assert newest.record.blocked
         assert roster.record(west.context.node).record.blocked == newest.record.blocked
+
+
+async def test_a_snapshot_does_not_publish_its_earlier_lists(tmp_path):
+    async with practices(tmp_path) as three:
+        west = three.west
+        await west.service.list_notes.worker.catch_up()
+        await west.stop()
+        shutil.copytree(west.home.folder, tmp_path / "snapshot", ignore=lambda *_: ["reserve"])
+        await west.start()
+        await three.change(west, blocked=("Sued",))
+        await west.service.list_notes.worker.catch_up()
+        newest = west.context.roster.record(west.context.node)
+        for node in three.running:
+            await node.stop()
+        shutil.rmtree(west.home.folder)
+        shutil.copytree(tmp_path / "snapshot", west.home.folder)
+        await west.start()
+        roster = west.context.roster
+        await west.service.membership.publish_destinations(("FIRST",))
+        assert roster.record(west.context.node).rank < newest.rank
+        await west.context.engine_driver.call(  # as a relay would, which has no notes
+            lambda *_: (roster.merge(records=[newest.packed]), [])
+        )
+        await west.service.membership.publish()
+        record = roster.record(west.context.node).record
+        assert (record.destinations, record.blocked) == (("FIRST",), newest.record.blocked)
 
 
 async def test_a_holder_without_consent_returns_only_the_owners_part(tmp_path, hides):

@@ -111,6 +111,9 @@ class CopyingNode(FetchNode):
             workers=Workers(),
         )
         self.context.requests.started.set()
+        no_lists = SimpleNamespace(limits=lambda _: None)
+        access = ReadAccess(self.context, no_lists, None, self.rules.ownership, None)
+        access.without_consent = lambda _: ()
         self.copying = Replicator(
             self.context,
             membership=self,
@@ -119,13 +122,7 @@ class CopyingNode(FetchNode):
             sources=self.sources,
             manifests=self.manifest_store,
             rules=self.rules,
-            access=ReadAccess(
-                self.context,
-                SimpleNamespace(limits=lambda _: None),
-                None,
-                self.rules.ownership,
-                None,
-            ),
+            access=access,
             repair_links=self.bulk,
             times=self.times,
         )
