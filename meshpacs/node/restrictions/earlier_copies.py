@@ -5,8 +5,8 @@ that they have a consent. A note for each study would exceed the limit of notes.
 arrives later has passed the owner's gate, so it is shown while the owner is asked about it. The
 same holds after a change, which may have made it another patient's.
 
-The owner answers about the UIDs that a member names. Only partners also get the list of studies
-with a consent, and of that only what has changed since their last request.
+The owner answers about the UIDs that a member names; a study without consent looks like an unknown
+one. Only partners also get the studies with a consent that have changed since their last request.
 """
 
 from collections.abc import Collection
@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import trio
 
-from meshpacs.archive.index.reader import ChangePosition
+from meshpacs.archive.index.reader import ChangedStudy, ChangePosition
 from meshpacs.common.any_of import AnyOf
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import Digest, NodeId
@@ -288,7 +288,7 @@ class EarlierCopies(Component):
 
         def keep() -> bool:
             before = table.fact(opt_in.lacking)
-            lacking = before.difference(answer.consented) | set(answer.lacking).intersection(uids)
+            lacking = before.union(set(uids).difference(answer.deleted)) - set(answer.consented)
             table.set_fact(opt_in.lacking, lacking)
             table.set_fact(opt_in.unasked, table.fact(opt_in.unasked).difference(uids))
             if answer.position is not None:
@@ -317,29 +317,22 @@ class EarlierCopies(Component):
         withheld = await self._gate.withheld(LinkVisitor())
         after = None if peer in context.strangers() else asked.after
 
-        def given_away(uids: Collection[str]) -> list[str]:
-            """A study that has never left has no manifest, and must seem to be unknown here."""
-            absent = set(archive.absent_studies(uids))
-            return [
-                uid
-                for uid in uids
-                if uid not in absent
-                and any(map(self._ownership.is_ours, self._ownership.listed_origins(uid)))
-            ]
+        def is_ours(uid: str) -> bool:
+            return any(map(self._ownership.is_ours, self._ownership.known_origins(uid)))
 
         def read() -> ConsentStates:
-            named = given_away(asked.studies)
-            lacking = tuple(uid for uid in named if uid in withheld)
-            consented = set(named).difference(lacking)
-            if after is None:
-                return ConsentStates(tuple(sorted(consented)), lacking)
-            # A position in the future is from before a restore.
-            position = after if after[0] <= archive.transactions[0] else START
-            changes = archive.changed_studies(position, AT_ONCE)
-            listed = given_away([change.study_uid for change in changes])
-            consented.update(uid for uid in listed if uid not in withheld)
-            position = changes[-1].position if changes else position
-            more = len(changes) == AT_ONCE
-            return ConsentStates(tuple(sorted(consented)), lacking, position, more)
+            position, changes = after, tuple[ChangedStudy, ...]()
+            if after is not None:
+                # A position in the future is from before a restore.
+                position = after if after[0] <= archive.transactions[0] else START
+                changes = archive.changed_studies(position, AT_ONCE)
+            own = set(filter(is_ours, (*asked.studies, *(new.study_uid for new in changes))))
+            deleted = archive.absent_studies(sorted(own))
+            return ConsentStates(
+                consented=tuple(uid for uid in sorted(own - set(deleted)) if uid not in withheld),
+                deleted=deleted,
+                position=changes[-1].position if changes else position,
+                more=len(changes) == AT_ONCE,
+            )
 
         return await context.executor.read(read)

@@ -85,6 +85,19 @@ async def test_a_copy_that_is_corrected_to_a_patient_without_consent_is_withheld
     await until(lambda: kept(sued) == {FIRST, SECOND})
 
 
+async def test_a_copy_keeps_its_state_when_the_owner_deletes_the_study(clinics):
+    nord, sued, _ = clinics
+    await nord.service.consents.give("7")
+    await choose(nord, "opt-in")
+    await until(lambda: kept(sued) == {SECOND})
+    copies = sued.service.earlier_copies
+    for uid in (FIRST, SECOND):
+        await nord.service.deletion.delete(uid, confirmed=True)
+    async with sued.context.connections.requests(nord.context.node) as link:
+        await copies._ask(*copies._applied(), (FIRST, SECOND), None, link)
+    assert kept(sued) == {SECOND}
+
+
 async def test_an_attachment_does_not_let_a_clinic_hide_anothers_study(clinics, tmp_path):
     nord, sued, west = clinics
     values = {"PatientID": "7", "PatientName": "Roe^Jane", "Modality": "DOC"}
@@ -99,7 +112,7 @@ async def test_an_attachment_does_not_let_a_clinic_hide_anothers_study(clinics, 
     await until(lambda: kept(sued) == {FIRST, SECOND})
 
 
-async def test_an_owner_names_no_unshared_study_and_gives_strangers_no_list(clinics):
+async def test_an_owner_names_no_study_without_consent_and_gives_strangers_no_list(clinics):
     nord, sued, west = clinics
     await nord.service.change_settings({"copies.members": ("Sued",)})
     await nord.service.change_settings({"readers.browse": ()})
@@ -108,10 +121,10 @@ async def test_an_owner_names_no_unshared_study_and_gives_strangers_no_list(clin
     await receive(nord, "1.2.3", "9")
     answer = nord.service.earlier_copies._answer
     (note,) = notes(nord, Act.OPT_IN)
-    asked = AskConsents(note.digest, ("1.2.3",), (0, 0))
+    asked = AskConsents(note.digest, (SECOND, "1.2.3", "1.2.4"), (0, 0))
     assert await answer(west.context.node, asked) == ConsentStates((), ())
     listed = await answer(sued.context.node, asked)
-    assert (listed.consented, listed.lacking) == ((FIRST,), ())
+    assert (listed.consented, listed.deleted) == ((FIRST,), ())
     again = await answer(sued.context.node, AskConsents(note.digest, (), listed.position))
     assert not again.consented
     with pytest.raises(Unavailable):
