@@ -113,7 +113,7 @@ class RelayLinks:
         """Whether a member has requested a check that has not run yet."""
         context.engine_driver.on_undialled = self._check_soon
         context.connections.on_called = self._accept
-        context.connections.on_neighbour = self._try_new_relay
+        context.connections.on_neighbour = self._note_neighbour
         self._lost_s = trio.current_time()
         """When the node has started or has last lost a relay, in trio's clock."""
         delay_s = 0 if self._published_relays() else self._times.start_s
@@ -173,6 +173,11 @@ class RelayLinks:
             self._asked_s = max(trio.current_time(), self._asked_s + self._times.urgent_s)
             self._is_asked = True
             self._worker.wake()
+
+    def _note_neighbour(self, node: NodeId) -> None:
+        # A new member that the lists name refuses copies until the record names it, too.
+        self._membership.worker.wake()
+        self._try_new_relay(node)
 
     def _try_new_relay(self, neighbour: NodeId) -> None:
         """Check soon if a new neighbour has the role relay. Its node record must arrive first."""
