@@ -211,7 +211,7 @@ class HomeLayout:
         "s3/key.saved", "mark: a backup or a paper has the key", YES, FAILS, NONE
     )
     s3_key_typed = HomeFile(
-        "s3/key.typed", "mark: the key was typed back from paper", YES, FAILS, NONE
+        "s3/key.typed", "mark: the key is on paper or in a file", YES, FAILS, NONE
     )
     s3_key_entered = HomeFile(
         "s3/key.entered", "mark: `s3 move` takes the folder over", NO, UNREAD, NONE
@@ -318,6 +318,7 @@ class HomeLayout:
     encrypted_backups = HomeFile(
         "backups-encrypted.json", "which folders have which key", NO, ANEW, NONE
     )
+    key_files = HomeFile("backups-key-files.json", "where the key was saved", NO, ANEW, NONE)
     backup_work = HomeFile(
         "backup.work/", "the lists of an encrypted backup in use", NO, UNREAD,
         Keeps("until the backup ends"),

@@ -1,4 +1,4 @@
-"""The step for `config.toml`."""
+"""The steps for `config.toml`."""
 
 from contextlib import suppress
 
@@ -48,6 +48,13 @@ def _let_trusted_accounts_store(home: Home) -> None:
         entries = read_ae_registry(home.ae_registry_file)
         if not any(entry.title == LOCAL_SENDERS.title for entry in entries):
             write_ae_registry(home.ae_registry_file, (*entries, LOCAL_SENDERS))
+
+
+def encrypt_new_backups(home: Home) -> None:
+    """Up to release 0.9.0, `init` and `join` wrote `encrypt = false`, which nobody had chosen."""
+    if home.needs_upgrade:
+        with suppress(MeshError):  # a read-only file is the administrator's own
+            change_settings(home.config, {"backup.encrypt": True})
 
 
 def _keep_present_holders(home: Home) -> None:

@@ -32,6 +32,7 @@ STEPS: tuple[Callable[[Home], None], ...] = (
     json_files.add_viewer_digest,
     json_files.drop_alerts_without_key,
     json_files.note_time_of_update,
+    settings.encrypt_new_backups,
     settings.convert_settings,
 )
 

@@ -142,7 +142,7 @@ class LostMachines:
 
     def _back_up(self, *, encrypted: bool) -> dict[str, str]:
         """Make a backup; returns what was acknowledged before it began."""
-        words = "backup", str(self._backup), *["--encrypt"] * encrypted
+        words = "backup", str(self._backup), *["--plain"] * (not encrypted)
         if self.draw.random() < KILLED:
             killed = Command(self.clinic.command(*words))
             task = BackgroundTask(killed.run)

@@ -213,7 +213,7 @@ class Clinic:
 
     def back_up_and_restore(self) -> None:
         backup, home = r"\\nas\share\backup süd", r"C:\restored home"
-        self.command("backup", backup)
+        self.command("backup", backup, "--plain")
         self.command("restore", backup, "--check")
         self.command("service", "remove")
         self.check(not self.ask("service", "status", codes=[1])["installed"], "It is still there.")

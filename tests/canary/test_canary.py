@@ -272,7 +272,7 @@ def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path, aftermaths, behind_r
         canary.stop()
         unreached = {*canary.without_patient()}
         for clinic in canary.clinics:
-            clinic.run("backup", str(clinic.beside("backup")))
+            clinic.run("backup", str(clinic.beside("backup")), "--plain")
             clinic.save("snapshot")
         canary.start()
         unreached |= canary.fill_caches()

@@ -21,7 +21,6 @@ from meshpacs.common.instances import LeafDigests
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.features.migration import work
-from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.health.views import PeerState
@@ -37,6 +36,7 @@ from tests.costs import sampled, sampled_rows
 from tests.dataset.small_files import EXPLICIT, blobs, instance
 from tests.features.export.test_archive_export import export, listed, reused
 from tests.features.migration.old_pacs import OldPacs, attach, migrate
+from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.replication.copy_counts import COPYING, kept
 from tests.node.s3.test_service import connect, quiet, settled
 from tests.node.whole_nodes import local_mesh, wait_for_state
@@ -162,7 +162,9 @@ class Site:
         return [uid for uid in UIDS if any(uid in each.what for each in troubles)]
 
     async def save(self, name="backup"):
-        return await trio.to_thread.run_sync(back_up, self.node.home, self.folder / name, quiet)
+        return await trio.to_thread.run_sync(
+            back_up_plain, self.node.home, self.folder / name, quiet
+        )
 
     async def readable(self):
         await export(self.node, self.folder / "readable")

@@ -9,7 +9,7 @@ from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.dicom.tls_key_store import create_credentials, trusted_file
 from meshpacs.features.practice_software.model.results import Channel
 from meshpacs.features.reports.views import DraftView
-from meshpacs.node.backup.backup import back_up
+from meshpacs.node.backup.backup import back_up, save_key
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.patients.views import StudyPatient
@@ -73,8 +73,9 @@ async def use_everything(folder, backup) -> tuple[Home, set[str]]:
         seen = files_in(home)
         await node.stop()
     _use_commands(home, node.config, folder)
-    back_up(home, folder / "encrypted", lambda *_: seen.update(files_in(home)), encrypt=True)
-    back_up(home, backup, lambda *_: None)
+    back_up(home, folder / "encrypted", lambda *_: seen.update(files_in(home)))
+    save_key(home, S3HomeFiles(home.folder).key(), folder / "backup.key")
+    back_up(home, backup, lambda *_: None, encrypt=False)
     return home, seen | files_in(home)
 
 

@@ -5,12 +5,17 @@ import re
 import pytest
 import trio
 
+from meshpacs.archive.archive import Archive
 from meshpacs.common.errors import LocalFault
 from meshpacs.dicom.ae_registry import LOCAL_SENDERS, read_ae_registry
+from meshpacs.node.backup.backup import back_up
+from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_change import change_settings, typed_value
 from meshpacs.node.core.config_file import RETIRED_KEYS, load_config
+from meshpacs.node.core.home import Home
+from meshpacs.node.core.init_join import found
 from meshpacs.upgrades.settings import convert_settings
-from meshpacs.upgrades.steps import upgrade
+from meshpacs.upgrades.steps import run_steps, upgrade
 from tests.cli.served_node import create_home
 from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import local_mesh, study
@@ -41,6 +46,18 @@ def test_the_accounts_of_a_trusted_host_may_still_store(tmp_path, value, entries
     upgrade(home)
     assert read_ae_registry(home.ae_registry_file) == entries
     assert "trust_host" not in home.config.read_text(encoding="utf-8")
+
+
+def test_only_an_administrator_of_this_release_has_asked_for_plain_backups(tmp_path):
+    home = Home(tmp_path / "home")
+    found(home, Config("Nord", backup_encrypt=False), "Küste")
+    Archive.open(home.archive).close()
+    run_steps(home)
+    assert not load_config(home.config).backup_encrypt
+    mark_as_old(home)
+    assert back_up(home, tmp_path / "disk", lambda *_: None).is_encrypted
+    upgrade(home)
+    assert load_config(home.config).backup_encrypt
 
 
 @pytest.mark.expensive

@@ -91,12 +91,12 @@ class S3HomeFiles(HomeLayout):
         self._write(self.s3_key_entered, "")
 
     def note_on_paper(self, key: BucketKey) -> None:
-        """Record that a user has typed this key."""
+        """Record that a user has typed this key, or saved it in a file outside the home."""
         self.note_key_saved(key)
         self._write(self.s3_key_typed, "\n".join(sorted({*self.on_paper(), key.fingerprint})))
 
     def on_paper(self) -> list[str]:
-        """The fingerprints of the keys that were typed from paper."""
+        """The fingerprints of the keys that were typed from paper, or saved in a file."""
         with suppress(OSError):
             return re.findall("[0-9a-f]{16}", self.s3_key_typed.read_text("ascii", "replace"))
         return []

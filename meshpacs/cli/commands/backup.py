@@ -16,6 +16,7 @@ from meshpacs.cli.output import (
     Json,
     Lines,
     ask_secret,
+    can_ask,
     if_interrupted,
     listed,
     print_lines,
@@ -63,10 +64,17 @@ If it replaces the former node and this is not a trial, run `meshpacs s3 move --
 
 CONTINUES = "Repeat the command to continue."
 
+KEY_IS_CORRECT = "The key that you wrote down is correct."
+
 
 @node_command()
 @click.argument("folder", type=FOLDER)
-@click.option("--encrypt", is_flag=True, help="Encrypt a new backup. Later runs need no option.")
+@click.option(
+    "--encrypt/--plain",
+    default=None,
+    help="Whether a new backup is encrypted, instead of backup.encrypt. Whoever finds a plain one "
+    "can read all images and keys. Later runs need no option.",
+)
 @click.option("--new", is_flag=True, help="Start again in a folder that has lost its backup.")
 @click.option(
     "--verify",
@@ -80,7 +88,13 @@ CONTINUES = "Repeat the command to continue."
     help="Give up the copy of a file or folder that was removed from the home on purpose.",
 )
 def backup(
-    folder: Path, forget: tuple[str, ...], *, encrypt: bool, new: bool, verify: bool, home: Home
+    folder: Path,
+    forget: tuple[str, ...],
+    *,
+    encrypt: bool | None,
+    new: bool,
+    verify: bool,
+    home: Home,
 ) -> Output:
     """Back up this node into FOLDER, even while it runs.
 
@@ -88,13 +102,17 @@ def backup(
 
     The next time, only new images are copied. Deleted ones stay in the backup for 30 days, erased
     ones until the node deletes them. An interrupted backup continues when the command is repeated.
-    An encrypted backup counts only after `meshpacs backup-key`. Exits with 1 if images, keys or
-    other files that cannot be made again are missing or damaged in the home: their good copies stay
-    in the backup.
+    Exits with 1 if images, keys or other files that cannot be made again are missing or damaged in
+    the home: their good copies stay in the backup.
+
+    A new backup is encrypted. It counts only after `meshpacs backup-key`, which a terminal offers
+    first.
     """
-    from meshpacs.node.backup.backup import back_up, paper_problem, without_paper
+    from meshpacs.node.backup.backup import back_up, needs_paper_first, paper_problem, without_paper
     from meshpacs.node.core.view_json import to_json
 
+    if can_ask() and needs_paper_first(home, folder, new=new, encrypt=encrypt):
+        offer_key(home)
     with (
         if_interrupted(lambda: CONTINUES),
         progress_text("copying settings and lists") as show,
@@ -139,14 +157,34 @@ def backup(
 @click.option(
     "--enter", is_flag=True, help="Enter the key that you wrote down, if this host has lost it."
 )
+@click.option(
+    "--to",
+    "file",
+    type=click.Path(path_type=Path, dir_okay=False, readable=False),
+    metavar="FILE",
+    help="For scripts: save the key in this private file, outside the home and the backup.",
+)
 @home_option
-def backup_key(*, enter: bool, home: Home) -> None:
+def backup_key(file: Path | None, *, enter: bool, home: Home) -> None:
     """Write the key of encrypted backups on paper.
 
     Shows the key, and has you type it back. Without it, nobody can restore these backups once this
     host is lost. It is also the key of the S3 bucket.
     """
-    paper_key(home, enter=enter, take_over=False)
+    from meshpacs.node.backup.backup import save_key
+    from meshpacs.node.backup.coding import BackupKey
+    from meshpacs.node.s3.setup import S3Setup
+
+    if file is None:
+        paper_key(home, enter=enter, take_over=False)
+        return
+    if enter:
+        raise click.UsageError("Use only one of --enter and --to.")
+    home.require_node()
+    save_key(home, BackupKey.parse(S3Setup(home).key()), file)
+    print_lines(
+        f"The backup key is in {file}. Keep a copy away from this host and the backup disk."
+    )
 
 
 def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
@@ -162,11 +200,35 @@ def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
         setup.enter_key(ask_secret("Key", shown=True), take_over=take_over)
         print_lines("The node has the key.")
         return
-    print_lines(f"Write this key on paper, and lock it away:\n\n  {setup.key()}\n")
-    click.pause("Then press any key.")
-    click.clear()
+    _show_key(setup.key())
     setup.confirm_key(ask_secret("Type the key as you wrote it down", shown=True))
-    print_lines("The key that you wrote down is correct.")
+    print_lines(KEY_IS_CORRECT)
+
+
+def offer_key(home: Home) -> None:
+    """Before a backup, have the user write its key down. Neither a typo nor a refusal stops it."""
+    from meshpacs.node.s3.setup import S3Setup
+
+    setup = S3Setup(home)
+    print_lines("The backup is encrypted. If this host is lost, only its key opens it.", err=True)
+    while True:
+        _show_key(setup.key(), err=True)
+        question = "Type the key as you wrote it down, or nothing to do that later"
+        if not (typed := click.prompt(question, "", show_default=False, err=True).strip()):
+            return
+        try:
+            setup.confirm_key(typed)
+        except LocalFault as fault:
+            print_lines(warning(str(fault), "red"))
+        else:
+            print_lines(KEY_IS_CORRECT, err=True)
+            return
+
+
+def _show_key(key: str, *, err: bool = False) -> None:
+    print_lines(f"Write this key on paper, and lock it away:\n\n  {key}\n", err=err)
+    click.pause("Then press any key.", err=err)
+    click.clear()
 
 
 def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
@@ -180,6 +242,8 @@ def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
     )
     if done.is_encrypted:
         yield "It is encrypted."
+    else:
+        yield "It is not encrypted: whoever finds it can read the images and this node's keys."
     if done.recoverable:
         yield f"It keeps {plural(done.recoverable, 'deleted image')} for up to 30 days."
     yield from tally_lines(to_json(done.tally), "in the backup")
@@ -323,7 +387,7 @@ def _typed_key() -> "BackupKey":
     if not (typed := ask_secret("Backup key, as you wrote it down", shown=True).strip()):
         raise LocalFault(
             "This backup is encrypted, and no key was typed.",
-            "Type the key that `meshpacs backup-key` or the page showed, or pipe it in.",
+            "Type the key that `meshpacs backup-key` or the page showed, or add `< KEY_FILE`.",
         )
     return BackupKey.parse(typed)
 

@@ -6,7 +6,6 @@ copied again. An interrupted backup leaves the previous one intact, and the next
 """
 
 import os
-import re
 import sqlite3
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, contextmanager, suppress
@@ -48,6 +47,7 @@ from meshpacs.node.backup.folder import (
     copy_file,
     copy_images,
     create_database,
+    file_digest,
     is_in_bucket,
     key_for,
     lacking,
@@ -57,6 +57,7 @@ from meshpacs.node.backup.folder import (
 from meshpacs.node.backup.protected_files import KeptFile, keep_good_copies
 from meshpacs.node.backup.pruning import MissingImage, Review, with_time
 from meshpacs.node.core.checks import day_of
+from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
@@ -74,6 +75,11 @@ BACKUP_OLD_US = 8 * DAY_US
 LOCK = "backup.lock"
 
 OF_HIDDEN = "It is erased or restricted, so it is not repaired, and counts until its deletion."
+
+WRITE_KEY_DOWN = phrase(
+    "Write the backup key down and type it back: under Settings, Backup, or with `meshpacs "
+    "backup-key`. A script uses `meshpacs backup-key --to FILE`."
+)
 
 Show = Callable[[int, int], None]
 """A progress callback, which gets the number of finished images and the total."""
@@ -111,35 +117,49 @@ def back_up(
     *,
     new: bool = False,
     verify: bool = False,
-    encrypt: bool = False,
+    encrypt: bool | None = None,
     forget: Collection[str] = (),
 ) -> BackupDone:
     """Write the backup of a home, whether or not its node is running.
 
     `new` begins a new backup in a folder whose previous backup is gone. `verify` also reads the
     images that the folder already has, and replaces damaged ones. `forget` names protected files or
-    folders whose copies are given up if the home lacks them. A new backup is encrypted if `encrypt`
-    or the setting `backup.encrypt` says so; an existing one stays as it is.
+    folders whose copies are given up if the home lacks them. `encrypt` insists on an encrypted or
+    a plain backup. Without it, a new one follows `backup.encrypt`, and another stays as it is.
 
     Raises:
         LocalFault: the home has no node, or the folder cannot be used.
         Damaged: a database of the home is damaged.
         Unavailable: a disk is full, missing or failing.
     """
+    with _prepared(home, folder, new=new, encrypt=encrypt) as target:
+        with target.working_in(home.backup_work):
+            done = _Backup(home, target, show, forget).run(verify=verify)
+        note_made(home, target.folder, done.record.made_us)
+        if is_inherited(home, target.folder):
+            disk.remove_file(home.inherited_backup)
+    return done
+
+
+def needs_paper_first(home: Home, folder: Path, *, new: bool, encrypt: bool | None) -> bool:
+    """Prepare a folder as `back_up` does, and return whether its backup would not count."""
+    with _prepared(home, folder, new=new, encrypt=encrypt) as target:
+        return str(target.folder) in without_paper(home)
+
+
+@contextmanager
+def _prepared(
+    home: Home, folder: Path, *, new: bool, encrypt: bool | None
+) -> Iterator[BackupFolder]:
     home.require_node()
     folder = folder.absolute()
     with only_backup(home):
         try:
             target = _prepare(home, folder, new=new, encrypt=encrypt)
             note_coding(home, target)
-            with target.working_in(home.backup_work):
-                done = _Backup(home, target, show, forget).run(verify=verify)
-            note_made(home, folder, done.record.made_us)
-            if is_inherited(home, folder):
-                disk.remove_file(home.inherited_backup)
+            yield target
         except (OSError, sqlite3.Error) as error:
             raise disk.disk_fault(error, folder) from error
-    return done
 
 
 @contextmanager
@@ -185,9 +205,14 @@ def note_made(home: Home, folder: Path, at_us: int) -> None:
     JsonFile(home.backups, dict[str, int]).write(backups_made(home) | {str(folder): at_us})
 
 
+def _ever_encrypted(home: Home) -> dict[str, str]:
+    """The key's fingerprint for each folder that has had an encrypted backup; "" if now plain."""
+    return JsonFile(home.encrypted_backups, dict[str, str]).read()
+
+
 def encrypted_backups(home: Home) -> dict[str, str]:
     """The fingerprint of the key of each folder with an encrypted backup."""
-    return JsonFile(home.encrypted_backups, dict[str, str]).read()
+    return {folder: key for folder, key in _ever_encrypted(home).items() if key}
 
 
 def note_coding(home: Home, backup: BackupFolder) -> None:
@@ -195,28 +220,83 @@ def note_coding(home: Home, backup: BackupFolder) -> None:
 
     Call this before `note_made`, or the backup would count even if its key is not on paper.
     """
-    if fingerprint := backup.coding.fingerprint:
-        known = encrypted_backups(home) | {str(backup.folder): fingerprint}
-        JsonFile(home.encrypted_backups, dict[str, str]).write(known)
+    known = _ever_encrypted(home)
+    folder, fingerprint = str(backup.folder), backup.coding.fingerprint
+    if known.get(folder, "") != fingerprint:
+        JsonFile(home.encrypted_backups, dict[str, str]).write(known | {folder: fingerprint})
 
 
-def without_paper(home: Home) -> dict[str, str]:
-    """The `encrypted_backups` whose key has not been typed back from paper.
+def without_paper(home: Home) -> set[str]:
+    """The `encrypted_backups` whose key was neither typed back from paper nor saved in a file.
 
     They do not count as backups, because their key would be lost with the host.
     """
     typed = S3HomeFiles(home.folder).on_paper()
-    return {folder: key for folder, key in encrypted_backups(home).items() if key not in typed}
+    return {folder for folder, key in encrypted_backups(home).items() if key not in typed}
 
 
-def lacks_paper(home: Home) -> bool:
-    """Whether a backup uses the home's current key, and no user has typed that back from paper."""
-    with suppress(LocalFault):
-        return S3HomeFiles(home.folder).key().fingerprint in without_paper(home).values()
-    return False
+def counted_backups(home: Home) -> dict[str, int]:
+    """The `backups_made` that can be restored after the loss of the host."""
+    unsafe = without_paper(home)
+    return {folder: at_us for folder, at_us in backups_made(home).items() if folder not in unsafe}
 
 
-def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFolder:
+def lacks_paper(home: Home, config: Config) -> bool:
+    """Whether only the home has its key, although a backup uses it or the scheduled one will."""
+    files = S3HomeFiles(home.folder)
+    key = ""
+    with suppress(LocalFault):  # the first backup creates it
+        key = files.key().fingerprint
+    is_new = bool(config.backup_folder) and str(Path(config.backup_folder)) not in backups_made(
+        home
+    )
+    is_used = (is_new and config.backup_encrypt) or key in encrypted_backups(home).values()
+    return is_used and key not in files.on_paper()
+
+
+def key_files(home: Home) -> list[str]:
+    """The files in which the key was saved."""
+    return JsonFile(home.key_files, list[str]).read()
+
+
+def save_key(home: Home, key: BucketKey, file: Path) -> None:
+    """Write the key into a private file, which then counts as paper. This can be repeated.
+
+    Raises:
+        LocalFault: the file is in the home or a backup, has other contents, or cannot be written.
+    """
+    file = file.resolve()
+    scheduled = load_config(home.config, {}).backup_folder
+    folders: list[Path | str] = [home.folder, home.archive, scheduled, *backups_made(home)]
+    taken = {Path(folder).resolve() for folder in folders if folder}
+    try:
+        if any(folder in taken or (folder / RECORD).exists() for folder in file.parents):
+            raise _misplaced_key(file)
+        if not file.exists():
+            disk.write_secret(file, f"{key.text}\n".encode())
+        if not file.is_file() or file.read_bytes().strip() != key.text.encode():
+            raise LocalFault(
+                "{file} exists, and may have the key of another backup.",
+                "Choose another file. To restore that backup, see `meshpacs help "
+                "backup-and-restore`.",
+            ).format(file=file)
+    except OSError as error:
+        raise LocalFault(
+            "The backup key cannot be written to {file}: {cause}.",
+            "Choose a file in a folder that the node's user can write to.",
+        ).format(file=file, cause=phrase(error.strerror or str(error))) from error
+    JsonFile(home.key_files, list[str]).write(sorted({*key_files(home), str(file)}))
+    S3HomeFiles(home.folder).note_on_paper(key)
+
+
+def _misplaced_key(file: Path) -> LocalFault:
+    return LocalFault(
+        "The key file {file} must not be in the node's home or in a backup.",
+        "Keep it in another folder, and not on the backup's disk.",
+    ).format(file=file)
+
+
+def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool | None) -> BackupFolder:
     """Check that the folder can hold this node's backup, and mark it."""
     target = BackupFolder(folder)
     here = home.folder.resolve()
@@ -225,9 +305,11 @@ def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFol
             "{folder} and the node's home {other} contain each other.",
             "Choose a folder on another disk.",
         ).format(folder=folder, other=home.folder)
+    for file in map(Path, key_files(home)):
+        if file.is_relative_to(folder.resolve()) and file.exists():
+            raise _misplaced_key(file)
     node = read_identity(home).node.hex()
-    # Even if its `backup.json` says otherwise now: whoever has the disk could have changed that.
-    encrypt = encrypt or str(folder) in encrypted_backups(home)
+    was_encrypted = str(folder) in _ever_encrypted(home)
     label = target.label()
     if label is None:
         if str(folder) in backups_made(home) and not new:
@@ -247,7 +329,7 @@ def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFol
             raise LocalFault(
                 "{folder} has other files, but no {record}.", "Choose an empty folder."
             ).format(folder=folder, record=RECORD)
-        if encrypt or _is_set_to_encrypt(home):
+        if encrypt or (encrypt is None and (was_encrypted or _is_set_to_encrypt(home))):
             target = BackupFolder(folder, Encrypted(S3HomeFiles(home.folder).key(create=True)))
         disk.make_folder(folder)
         target.write_record(BackupRecord(node))
@@ -256,13 +338,17 @@ def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFol
             "{folder} has the backup of another node{name}.",
             "Choose a separate folder for each node.",
         ).format(folder=folder, name=label.name and f", {label.name}")
-    elif encrypt and not label.fingerprint:
+    elif label.fingerprint and encrypt is False:
+        raise LocalFault(
+            "The backup in {folder} is encrypted.", "Choose an empty folder for the plain one."
+        ).format(folder=folder)
+    elif label.fingerprint:
+        target = BackupFolder(folder, Encrypted(key_for(folder, label, home)))
+    elif encrypt or (encrypt is None and was_encrypted and not _has_identity(target, home)):
         raise LocalFault(
             "{folder} has a backup that is not encrypted.",
             "Choose an empty folder for the encrypted one.",
         ).format(folder=folder)
-    elif label.fingerprint:
-        target = BackupFolder(folder, Encrypted(key_for(folder, label, home)))
     target.record()  # if it is damaged, nothing is written
     target.files.mkdir(mode=0o700, exist_ok=True)
     disk.keep_private(target.files)
@@ -270,11 +356,18 @@ def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool) -> BackupFol
 
 
 def _is_set_to_encrypt(home: Home) -> bool:
-    try:
-        return load_config(home.config, {}).backup_encrypt
-    except LocalFault:  # a mistake in another line must not lead to a plain backup
-        text = home.config.read_bytes() if home.config.exists() else b""
-        return bool(re.search(rb"(?mi)^[^#\n]*encrypt\W+true", text))
+    """True unless the administrator has set it otherwise, which earlier releases did unasked."""
+    with suppress(LocalFault):  # a mistake in config.toml must not lead to a plain backup
+        return home.needs_upgrade or load_config(home.config, {}).backup_encrypt
+    return True
+
+
+def _has_identity(plain: BackupFolder, home: Home) -> bool:
+    """Whether a plain backup has the node's secret key, as an older disk at the same path has.
+
+    Whoever finds an encrypted disk can make its `backup.json` say "plain", but lacks that key.
+    """
+    return plain.is_intact(file_digest(home.identity_key))
 
 
 class _Backup(Component):
@@ -608,14 +701,13 @@ def paper_problem(folder: str) -> Problem:
     return Problem(
         Health.DEGRADED,
         "The encrypted backup in {folder} does not count yet: its key is not on paper.",
-        "Write it down and type it back: under Settings, Backup, or with `meshpacs backup-key`.",
+        WRITE_KEY_DOWN,
     ).format(folder=folder)
 
 
 def last_good_backup_us(home: Home, now_us: int) -> int:
     """When the newest backup that counts was made; 0 for never."""
-    unsafe = set(without_paper(home))
-    times = (at_us for folder, at_us in backups_made(home).items() if folder not in unsafe)
+    times = counted_backups(home).values()
     return max((at_us for at_us in times if at_us < now_us + CLOCK_ERROR_US), default=0)
 
 
@@ -623,16 +715,16 @@ def backup_age(context: NodeContext) -> Iterator[Problem]:
     """Report the age of the newest usable backup, if there is one: its timer may have stopped."""
     home = context.home
     config = context.config.config
-    made = backups_made(home)
+    made = counted_backups(home)
     own = str(Path(config.backup_folder))
     if config.backup_encrypt and own in made and own not in encrypted_backups(home):
         yield Problem(
             Health.DEGRADED,
             "{folder} has a backup that is not encrypted.",
-            "Choose an empty folder for the encrypted one.",
+            "Choose an empty folder for the encrypted one, or set backup.encrypt to false.",
         ).format(folder=own)
-    unsafe = {folder: made.pop(folder) for folder in without_paper(home) if folder in made}
-    if unsafe and (lacks_paper(home) or not made):
+    unsafe = {folder: at_us for folder, at_us in backups_made(home).items() if folder not in made}
+    if unsafe and (lacks_paper(home, config) or not made):
         yield paper_problem(max(unsafe, key=unsafe.__getitem__))
     if made:
         # The age of a backup that a wrong clock has dated in the future is unknown.

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from meshpacs.common.clock import wall_us
 from meshpacs.common.problems import Health, Problem
-from meshpacs.node.backup.backup import backups_made
+from meshpacs.node.backup.backup import WRITE_KEY_DOWN, counted_backups, lacks_paper
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.ownership import Ownership
@@ -18,13 +18,17 @@ async def only_copies(
 ) -> list[Problem]:
     """Report studies that have neither a copy nor a backup.
 
-    If a backup was made or is scheduled, or S3 is in use, other checks apply instead.
+    If a backup that counts was made or is scheduled, or S3 is in use, other checks apply instead.
     """
     config = context.config.config
     archive = context.archive
     is_scheduled = config.backup_folder and scheduled(config, wall_us(), ahead=True)
-    if is_scheduled or archive.s3.is_on or backups_made(context.home):
+    if archive.s3.is_on or counted_backups(context.home):
         return []
+    needs_paper = lacks_paper(context.home, config)
+    if is_scheduled and not needs_paper:
+        return []
+    remedy = WRITE_KEY_DOWN if needs_paper else REMEDY
     is_alone = not context.other_archives()
 
     def find() -> Iterator[Problem]:
@@ -37,14 +41,14 @@ async def only_copies(
             yield Problem(
                 Health.DEGRADED,
                 "Studies that other clinics may not keep exist only here, and there is no backup.",
-                REMEDY,
+                remedy,
             )
         else:
             yield Problem(
                 Health.DEGRADED,
                 "One failed disk can destroy this clinic's studies: no other clinic gets copies, "
                 "and there is no backup.",
-                REMEDY,
+                remedy,
             )
 
     return await context.executor.read(lambda: list(find()))

@@ -182,7 +182,7 @@ async def lose_disk(world: World, holder: Clinic) -> None:
 
 @step(4)
 async def back_up(world: World, owner: Clinic) -> None:
-    result = await owner.command("backup", owner.backup)
+    result = await owner.command("backup", owner.backup, "--plain")  # the rules read its files
     seen = world.seen[owner]
     seen.backed_up = world.stored(owner, owner.backup)
     if not result.refused:

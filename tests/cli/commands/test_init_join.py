@@ -113,6 +113,33 @@ def test_the_start_script_run_twice_gives_one_node_with_copies(tmp_path, monkeyp
         assert (refused.code, "another mesh" in refused.err) == (2, True)
 
 
+@pytest.mark.expensive
+@pytest.mark.live
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a POSIX shell")
+def test_a_scripted_node_returns_from_its_backup_and_its_key_file(tmp_path, monkeypatch):
+    north, disk, key_file = prepared(tmp_path / "North"), tmp_path / "disk", tmp_path / "key"
+    with (north.home.parent / "config.toml").open("a", encoding="utf-8") as config:
+        config.write(f'[backup]\nfolder = "{disk}"\ndays = []\n')
+    monkeypatch.setenv("BACKUP_KEY_FILE", str(key_file))
+    with started(north, "founder"):
+        meshpacs(north.home, "import", str(CT))
+        done = meshpacs(north.home, "backup", str(disk), "--json").json
+    assert (done["encrypted"], done["needs_paper"], done["images"]) == (True, False, 1)
+    assert key_file.read_text("utf-8").strip() not in north.log.read_text("utf-8")
+    names = ("identity.key", "founder.key", "config.toml", "scripts.token", "users.json")
+    before = [(north.home / name).read_bytes() for name in names]
+
+    shutil.rmtree(north.home)
+    with key_file.open(encoding="utf-8") as key:
+        monkeypatch.setattr(sys, "stdin", key)
+        assert meshpacs(north.home, "restore", str(disk)).code == 0
+    with started(north, "founder"):
+        assert [(north.home / name).read_bytes() for name in names] == before
+    (image,) = north.home.glob("archive/blobs/*/*.dcm")
+    assert pydicom.dcmread(image).PixelData == pydicom.dcmread(CT).PixelData
+
+
 def test_an_existing_node_is_reported_as_it_is(tmp_path):
     first = meshpacs(tmp_path, *INIT, "--if-missing", "--json").json
     assert first.pop("recovery_key")
@@ -187,7 +214,7 @@ def test_restore_and_revoke_give_no_advice_about_a_relays_studies(tmp_path):
         invite = meshpacs(north, "invite", "--local", "--role", "relay", "--json").json["text"]
         meshpacs(relay, "join", invite, "--name", "Relay", *ANYWHERE)
         with up(relay):
-            meshpacs(relay, "backup", str(backup))
+            meshpacs(relay, "backup", str(backup), "--plain")
         assert meshpacs(north, "revoke", "Relay", "--yes").out.endswith("no longer a member.\n")
     restored = meshpacs(tmp_path / "new", "restore", str(backup))
     assert "starts the relay" in restored.out

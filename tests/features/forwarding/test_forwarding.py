@@ -22,7 +22,6 @@ from meshpacs.dicom.ae_registry import RemoteAe, write_ae_registry
 from meshpacs.dicom.scp.sub_operations import DeliverySender
 from meshpacs.features.forwarding import echoes, forwarding, intake, sender
 from meshpacs.features.forwarding.views import UNSENT
-from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.corrections.findings import correction_findings
 from meshpacs.node.corrections.moves import StudyPart
@@ -36,6 +35,7 @@ from tests.features.forwarding.receivers import storage_scp, webhook
 from tests.features.practice_software.hl7.conftest import Clinic as Hl7Clinic
 from tests.features.practice_software.hl7.messages import message
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.stored_files import changed, store
 from tests.node.test_additions import LETTER, capture, erase
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
@@ -609,7 +609,7 @@ async def test_a_restored_node_sends_only_once_it_knows_the_later_decisions(
         await north.add("former")
         removed = north.rules._senders["former"].rule.credential
         await north.store(instance(1), changed(instance(1, study=OTHER), PatientID="8"))
-        await trio.to_thread.run_sync(back_up, home, tmp_path / "backup", lambda *_: None)
+        await trio.to_thread.run_sync(back_up_plain, home, tmp_path / "backup", lambda *_: None)
         await north.service.restrictions.restrict("8")
         await north.add(replace=True, quiet_s=30)
         if is_replaced:

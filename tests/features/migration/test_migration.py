@@ -16,7 +16,6 @@ from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.features.migration import work
 from meshpacs.features.migration.listing import SOP_CLASS_UID
 from meshpacs.mesh.protocol.messages import DeclareEmergency
-from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
@@ -27,6 +26,7 @@ from meshpacs.query.parser import parse_query
 from tests.dataset.small_files import CT, EXPLICIT, dataset
 from tests.dicom.running_server import running_server
 from tests.features.migration.old_pacs import COPYING, attach, migrate, report, verified, view_when
+from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.whole_nodes import local_mesh, uids
 from tests.waiting import until
 
@@ -122,7 +122,7 @@ async def test_they_stay_inside_after_a_rebuilt_index_and_a_restored_backup(nord
     pacs.add("1.1")
     await migrate(nord.service.migration)
     await nord.stop()
-    back_up(nord.home, tmp_path / "backup", lambda *_: None)
+    back_up_plain(nord.home, tmp_path / "backup", lambda *_: None)
     for file in nord.home.archive.glob("index.sqlite*"):
         file.unlink()
     restored = Home(tmp_path / "restored")
@@ -138,7 +138,7 @@ async def test_they_stay_inside_after_a_rebuilt_index_and_a_restored_backup(nord
 async def test_those_migrated_after_a_backup_stay_inside_if_a_restore_keeps_their_images(
     nord, pacs, tmp_path, loses_index
 ):
-    await trio.to_thread.run_sync(back_up, nord.home, tmp_path / "backup", lambda *_: None)
+    await trio.to_thread.run_sync(back_up_plain, nord.home, tmp_path / "backup", lambda *_: None)
     pacs.add("1.1")
     pacs.add("1.2")
     await migrate(nord.service.migration)

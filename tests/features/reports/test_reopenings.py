@@ -9,7 +9,6 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs.features.reports.included import included_reports
 from meshpacs.features.reports.needs import NeedMark
-from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.outgoing.gate import LocalUser
@@ -19,6 +18,7 @@ from tests.features.practice_software.hl7.conftest import Clinic
 from tests.features.practice_software.hl7.messages import message, order
 from tests.features.reports.test_report_needs import imported, mark, old
 from tests.features.reports.test_report_states import listed
+from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.erasure.test_erasure_list import start_without
 from tests.node.stored_files import changed, store
 from tests.node.whole_nodes import local_mesh
@@ -182,7 +182,7 @@ async def test_a_reopening_survives_a_new_index_and_a_restore(nord, tmp_path, is
     await replace_pixels(nord)
     if is_restored:
         await nord.stop()
-        back_up(nord.home, tmp_path / "backup", lambda *_: None)
+        back_up_plain(nord.home, tmp_path / "backup", lambda *_: None)
         nord.home = Home(tmp_path / "restored")
         restore(tmp_path / "backup", nord.home, lambda *_: None)
         await nord.start()

@@ -9,7 +9,6 @@ import trio
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.reports.needs import NeedMark
 from meshpacs.features.reports.views import DraftView
-from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.patients.person import patient_in
@@ -20,6 +19,7 @@ from tests.dataset.small_files import instance
 from tests.dicom.scp.dates import today
 from tests.features.reports.test_report_states import image, listed, send, two
 from tests.features.reports.test_reports import PDF
+from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.erasure.test_erasure_list import start_without
 from tests.web.page.sample_patients import ANNA, browser
 
@@ -112,7 +112,7 @@ async def test_the_state_survives_a_new_index_and_a_restore(two, tmp_path, is_re
     await mark(nord, NeedMark.NEEDED, "1.3")
     if is_restored:
         await nord.stop()
-        back_up(nord.home, tmp_path / "backup", lambda *_: None)
+        back_up_plain(nord.home, tmp_path / "backup", lambda *_: None)
         nord.home = Home(tmp_path / "restored")
         restore(tmp_path / "backup", nord.home, lambda *_: None)
         await nord.start()

@@ -16,8 +16,14 @@ def quiet(_done: int, _total: int) -> None:
     """Show no progress."""
 
 
-async def save(node: LocalNode, folder: Path, **options: bool) -> BackupDone:
-    return await trio.to_thread.run_sync(partial(back_up, node.home, folder, quiet, **options))
+back_up_plain = partial(back_up, encrypt=False)
+"""For tests that read the backup's files, or restore it without a key."""
+
+
+async def save(node: LocalNode, folder: Path, **options: bool | None) -> BackupDone:
+    """Make a plain backup, unless `encrypt` is given."""
+    run = partial(back_up_plain, node.home, folder, quiet, **options)
+    return await trio.to_thread.run_sync(run)
 
 
 def uid(number: int) -> str:

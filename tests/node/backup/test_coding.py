@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -10,18 +11,22 @@ from meshpacs.archive.s3.encryption import SEALED_BYTES, SEGMENT_BYTES, BucketKe
 from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.problems import Health
-from meshpacs.node.backup.backup import backup_age, only_backup
+from meshpacs.node.backup.backup import backup_age, encrypted_backups, only_backup
 from meshpacs.node.backup.coding import Encrypted
 from meshpacs.node.backup.decryption import decrypt, decrypt_file
 from meshpacs.node.backup.folder import BackupFolder, BackupRecord, KeyNeeded
 from meshpacs.node.backup.old_home import OldHome
 from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.s3.setup import S3Setup
-from tests.node.backup.backed_up_nodes import quiet, save, uid
+from tests.node.backup import backed_up_nodes
+from tests.node.backup.backed_up_nodes import quiet, uid
 from tests.node.backup.test_backup import images_in
 from tests.node.whole_nodes import local_mesh, study, uids
 
 OTHER = BucketKey(bytes(32))
+
+save = partial(backed_up_nodes.save, encrypt=None)
+"""Without an option, as users run it."""
 
 
 def visible_bytes(folder: Path) -> bytes:
@@ -61,7 +66,7 @@ async def nord(tmp_path):
         nord = await mesh.founder()
         await nord.take_in(tmp_path / "in", {"a": study(1), "b": study(2)})
         nord.disk = tmp_path / "disk"
-        await save(nord, nord.disk, encrypt=True)
+        await save(nord, nord.disk)
         nord.paper = S3HomeFiles(nord.home.folder).key()
         yield nord
 
@@ -95,7 +100,7 @@ async def test_it_counts_only_after_the_key_was_typed_back(nord, tmp_path):
     (problem,) = backup_age(nord.context)
     assert (problem.level, "does not count" in problem.what) == (Health.DEGRADED, True)
     assert not S3HomeFiles(nord.home.folder).is_key_saved()
-    await save(nord, tmp_path / "plain")  # which has the key, but is no paper
+    await save(nord, tmp_path / "plain", encrypt=False)  # which has the key, but is no paper
     with pytest.raises(LocalFault):
         S3Setup(nord.home).confirm_key(OTHER.text)
     assert problem in backup_age(nord.context)
@@ -118,20 +123,41 @@ async def test_no_fault_leads_to_a_plain_backup(nord, tmp_path):
     with pytest.raises(LocalFault, match="not encrypted"):
         await save(nord, nord.disk)
     shutil.rmtree(nord.disk)
+    await nord.service.change_settings({"backup.encrypt": False})
     assert (await save(nord, nord.disk, new=True)).is_encrypted
-    await nord.service.change_settings({"backup.encrypt": True})
     nord.home.config.write_text(nord.home.config.read_text() + "\nmistake")
     assert (await save(nord, tmp_path / "second")).is_encrypted
 
 
 @pytest.mark.expensive
 async def test_a_plain_folder_stays_plain_and_health_says_so(nord, tmp_path):
-    await save(nord, plain := tmp_path / "plain")
+    await save(nord, plain := tmp_path / "plain", encrypt=False)
     with pytest.raises(LocalFault, match="not encrypted"):
         await save(nord, plain, encrypt=True)
-    await nord.service.change_settings({"backup.encrypt": True, "backup.folder": str(plain)})
+    await nord.service.change_settings({"backup.folder": str(plain)})
     assert not (await save(nord, plain)).is_encrypted
     assert any("not encrypted" in each.what for each in backup_age(nord.context))
+    await nord.service.change_settings({"backup.encrypt": False})
+    assert not any("not encrypted" in each.what for each in backup_age(nord.context))
+    assert not (await save(nord, tmp_path / "second")).is_encrypted
+
+
+@pytest.mark.expensive
+async def test_a_plain_disk_still_alternates_with_an_encrypted_one_at_its_path(nord, tmp_path):
+    with pytest.raises(LocalFault, match="is encrypted"):
+        await save(nord, nord.disk, encrypt=False)
+    await save(nord, path := tmp_path / "mounted", encrypt=False)
+    path.rename(tmp_path / "older")
+    assert (await save(nord, path, new=True)).is_encrypted
+    path.rename(tmp_path / "newer")
+    (tmp_path / "older").rename(path)
+    assert not (await save(nord, path)).is_encrypted
+    assert str(path) not in encrypted_backups(nord.home)
+    shutil.rmtree(path)
+    (tmp_path / "newer").rename(path)
+    BackupFolder(path).write_record(BackupRecord(nord.context.node.hex()))
+    with pytest.raises(LocalFault, match="not encrypted"):
+        await save(nord, path)
 
 
 @pytest.mark.expensive

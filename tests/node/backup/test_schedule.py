@@ -8,7 +8,7 @@ import pytest
 
 from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.node.backup import schedule as module
-from meshpacs.node.backup.backup import note_made
+from meshpacs.node.backup.backup import last_good_backup_us, note_made
 from meshpacs.node.backup.restore import check
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import Config
@@ -45,7 +45,11 @@ async def test_a_due_backup_is_made_and_a_failed_one_is_a_problem(tmp_path, monk
 
         await node.change_settings({"backup.folder": f"{folder}/"})
         await until(lambda: schedule.made_us and schedule.progress is None)
-        assert check(folder, lambda *_: None).record.images == 1
+        assert "does not count" in " ".join(await failures())
+        assert not last_good_backup_us(north.home, schedule.made_us)
+        paper = S3HomeFiles(north.home.folder).key()
+        S3HomeFiles(north.home.folder).note_on_paper(paper)
+        assert check(folder, lambda *_: None, key=paper).record.images == 1
         now_us = time.time_ns() // 1000
         assert schedule.is_due(now_us + DAY_US + DAY_US // 24)
         assert not await failures()
@@ -84,7 +88,7 @@ async def test_a_node_from_an_older_backup_does_not_overwrite_a_newer_one_by_its
     older, newer = tmp_path / "older", tmp_path / "newer"
     async with local_mesh(tmp_path) as mesh:
         north = await mesh.founder()
-        await north.service.change_settings({"backup.folder": str(newer)})
+        await north.service.change_settings({"backup.folder": str(newer), "backup.encrypt": False})
         await save(north, older)
         made_us = (await save(north, newer)).record.made_us
         monkeypatch.setattr(module, "POLL_S", 0.01)

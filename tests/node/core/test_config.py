@@ -180,7 +180,7 @@ def test_every_key_of_the_file_takes_effect():
         readers_consent="opt-in",
         readers_browse=("Ost",),
         readers_names_per_day=7,
-        backup_encrypt=True,
+        backup_encrypt=False,
         readers_patients_per_hour=8,
         readers_blocked=("West",),
         research_count_for=("Lab",),

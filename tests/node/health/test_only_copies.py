@@ -5,6 +5,7 @@ import pytest
 from meshpacs.cli.commands.status import problem_lines
 from meshpacs.common.problems import Health
 from meshpacs.node.core.view_json import to_json
+from meshpacs.node.s3.setup import S3Setup
 from tests.node.backup.backed_up_nodes import save
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.sample_patients import ANNA, browser, file
@@ -18,7 +19,7 @@ async def risks(node):
 
 
 @pytest.mark.parametrize("is_scheduled", [False, True])
-async def test_a_lone_clinic_needs_attention_until_it_has_a_backup(tmp_path, is_scheduled):
+async def test_a_lone_clinic_needs_attention_until_a_backup_counts(tmp_path, is_scheduled):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         assert not await risks(nord), "there is nothing to lose"
@@ -30,7 +31,11 @@ async def test_a_lone_clinic_needs_attention_until_it_has_a_backup(tmp_path, is_
         if is_scheduled:
             await nord.service.change_settings({"backup.folder": str(tmp_path / "backup")})
         else:
-            await save(nord, tmp_path / "backup")
+            await save(nord, tmp_path / "backup", encrypt=None)
+        (risk,) = (await nord.service.status.report()).risks
+        assert "backup-key" in risk.mend
+        setup = S3Setup(nord.home)
+        setup.confirm_key(setup.key())
         assert not await risks(nord)
 
 

@@ -7,10 +7,10 @@ import trio
 import trio.testing
 
 from meshpacs.common.fetch_results import NoHolderFound
-from meshpacs.node.backup.backup import back_up
 from meshpacs.node.backup.restore import restore
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.repair import manifest_recovery
+from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.whole_nodes import LocalNode, local_mesh, study, wait_for_state
 from tests.waiting import until
 
@@ -104,7 +104,7 @@ async def test_a_second_owner_stays_one_after_a_restore_without_the_index(tmp_pa
         await nord.stop()
         await sued.take_in(tmp_path / "again", {"a": study(1)})
         folder = tmp_path / "backup"
-        done = await trio.to_thread.run_sync(back_up, sued.home, folder, lambda *_: None)
+        done = await trio.to_thread.run_sync(back_up_plain, sued.home, folder, lambda *_: None)
         await sued.stop()
         (folder / "files" / done.record.files["archive/index.sqlite"]).unlink()
         shutil.rmtree(sued.home.folder)

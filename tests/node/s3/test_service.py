@@ -22,6 +22,7 @@ from meshpacs.node.search import text_indexing
 from testbed.seaweedfs import ACCESS_KEY, SECRET_KEY
 from tests.archive.s3.test_storage import away
 from tests.dataset.small_files import blobs
+from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.replication.copy_counts import COPYING, instances
 from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import HANG_S, until
@@ -88,7 +89,7 @@ async def test_an_encrypted_backup_is_no_copy_of_the_key_and_has_the_evicted_ima
     mesh, s3_store, tmp_path
 ):
     nord, backup = await mesh.founder(), tmp_path / "backup"
-    save = partial(back_up, nord.home, backup, quiet, encrypt=True)
+    save = partial(back_up, nord.home, backup, quiet)
     await connect(nord, s3_store.new_folder(), save_key=False)
     await settled(nord)
     await trio.to_thread.run_sync(save)
@@ -108,10 +109,10 @@ async def test_files_stay_until_a_backup_has_the_key_and_a_restore_needs_no_disk
     await connect(nord, s3_store.new_folder(), save_key=False)
     await settled(nord, cached_bytes=len(study(1)))
     assert "Only this host has the key" in await problems(nord)
-    await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)
+    await trio.to_thread.run_sync(back_up_plain, nord.home, backup, quiet)
     await nord.take_in(tmp_path / "2", {"2": study(2)})
     await settled(nord)
-    assert (await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)).copied == 1
+    assert (await trio.to_thread.run_sync(back_up_plain, nord.home, backup, quiet)).copied == 1
     assert [path.read_bytes() for path in blobs(backup / "archive")].count(study(2)) == 1
     await nord.take_in(tmp_path / "3", {"3": study(3)})
     await settled(nord)
@@ -136,7 +137,7 @@ async def test_a_trial_restore_changes_nothing_in_the_bucket_whatever_it_does(
     await connect(nord, url)
     await nord.take_in(tmp_path / "1", {"1": study(1), "2": study(2)})
     await settled(nord)
-    await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)
+    await trio.to_thread.run_sync(back_up_plain, nord.home, backup, quiet)
     trial, before = mesh.new_node("Trial"), s3_store.versions(url)
     assert (await trio.to_thread.run_sync(restore, backup, trial.home, quiet)).bucket == url
     await trial.start()
@@ -162,7 +163,7 @@ async def test_studies_of_the_bucket_stay_inside_if_a_restore_has_no_index(
     nord, backup = await mesh.founder(), tmp_path / "backup"
     await connect(nord, s3_store.new_folder())
     await settled(nord)
-    done = await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)
+    done = await trio.to_thread.run_sync(back_up_plain, nord.home, backup, quiet)
     (backup / "files" / done.record.files[INDEX]).unlink()
     nord.service.s3._unreleased.add(uid(1))
     await nord.take_in(tmp_path / "1", {"1": study(1)})
@@ -196,7 +197,7 @@ async def test_a_whole_backup_is_restored_without_its_bucket(mesh, s3_store, tmp
     await connect(nord, s3_store.new_folder())
     await nord.take_in(tmp_path / "1", {"1": study(1)})
     await settled(nord)
-    await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)
+    await trio.to_thread.run_sync(back_up_plain, nord.home, backup, quiet)
     await nord.stop()
     shutil.rmtree(nord.home.folder)
     with away():
@@ -215,7 +216,7 @@ async def test_a_backup_can_leave_the_images_in_the_bucket(mesh, s3_store, tmp_p
         await nord.take_in(tmp_path / "2", {"2": study(2)})
         await until(lambda: len([*nord.service.s3.problems()]) == 2)
         assert "Not yet in the S3 bucket: 1 image" in await problems(nord)
-        done = await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)
+        done = await trio.to_thread.run_sync(back_up_plain, nord.home, backup, quiet)
     assert (done.copied, done.unreadable, done.missing) == (1, (), ())
     assert not check(backup, quiet).damaged_images
     await settled(nord, problem="")
@@ -226,7 +227,7 @@ async def test_a_lost_bucket_is_filled_again_from_a_backup(mesh, s3_store, tmp_p
     await connect(nord, s3_store.new_folder())
     await nord.take_in(tmp_path / "1", {"1": study(1)})
     await settled(nord)
-    await trio.to_thread.run_sync(back_up, nord.home, backup, quiet)
+    await trio.to_thread.run_sync(back_up_plain, nord.home, backup, quiet)
     with pytest.raises(LocalFault, match="does not have them"):
         await connect(nord, new)
     await connect(nord, new, new=True)

@@ -195,13 +195,14 @@ async def backup_state(browser):
 
 @pytest.mark.expensive
 async def test_a_new_folder_is_encrypted_and_its_key_is_shown_until_it_is_typed(browser, tmp_path):
-    await save(browser, "backup", {"backup.folder": str(tmp_path / "old"), "encrypt": None})
+    old = {"backup.folder": str(tmp_path / "old"), "backup.encrypt": None}
+    assert (await save(browser, "backup", old)).status == 303
     assert b"Not encrypted" in await backup_state(browser)
-    await save(browser, "backup", {"sun": None})
-    assert not load_config(browser.home.config).backup_encrypt
-    await save(browser, "backup", {"backup.folder": str(tmp_path / "new")})
+    new = {"backup.folder": str(tmp_path / "new"), "backup.encrypt": "on"}
+    shown = await save(browser, "backup", new)
     assert b"not on paper yet" in await backup_state(browser)
     key, path = browser.home.s3_key.read_bytes(), "/settings/backup/key"
+    assert key in shown.body
     assert key in (await browser.post(path, {"show": "on"})).body
     assert key not in (await browser.post(path, {})).body
     assert b"Compare it" in (await browser.post(path, {"typed": key.decode()[1:]})).body

@@ -120,8 +120,6 @@ def test_an_encrypted_backup_is_restored_in_the_browser_with_the_paper_alone(chr
             north.click("Set up backups")
             north.page.get_by_label("Folder", exact=True).fill(str(tmp_path / "disk"))
             north.click("Save")
-            north.page.get_by_text("the key is not on paper yet").wait_for()
-            north.click("Show the key")
             paper = north.page.inner_text(".secret")
             north.click("I have written it down")
             north.page.get_by_label("Backup key").fill(paper)

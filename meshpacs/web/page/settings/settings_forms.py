@@ -304,28 +304,14 @@ class ReplicationForm(Form):
 
 class BackupForm(Form):
     name = "backup"
-    keys = ("backup.folder", "backup.time")
+    keys = ("backup.folder", "backup.encrypt", "backup.time")
 
     def fields(self, config: Config) -> Fields:
-        ticks = dict.fromkeys(config.backup_days, "on")
-        if config.backup_encrypt or self._suggests_encryption(config):
-            ticks["encrypt"] = "on"
-        return {**super().fields(config), **ticks}
-
-    def _suggests_encryption(self, config: Config) -> bool:
-        """Whether encryption is ticked only as a suggestion for the next folder.
-
-        The setting itself is off then.
-        """
-        is_waiting = config.backup_folder and not self.node.backup_schedule.made_us
-        return not (config.backup_encrypt or is_waiting)
+        return {**super().fields(config), **dict.fromkeys(config.backup_days, "on")}
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
         days = tuple(day for day in WEEKDAYS if day in fields)
-        values = super().values(fields, config)
-        is_same = values.get("backup.folder") == config.backup_folder
-        encrypt = "encrypt" in fields and not (is_same and self._suggests_encryption(config))
-        return {**values, "backup.days": days, "backup.encrypt": encrypt}
+        return {**super().values(fields, config), "backup.days": days}
 
     def facts(self) -> Mapping[str, object]:
         context = self.node.context
@@ -335,7 +321,7 @@ class BackupForm(Form):
             "weekdays": WEEKDAYS,
             "folder": folder,
             "is_encrypted": str(Path(folder)) in encrypted_backups(context.home),
-            "lacks_paper": lacks_paper(context.home),
+            "lacks_paper": lacks_paper(context.home, context.config.config),
             "made_us": schedule.made_us,
             "next_us": scheduled(context.config.config, context.clock.wall(), ahead=True),
             "progress": schedule.progress,
@@ -447,8 +433,11 @@ class SettingsForms(Views):
             host = fields.get("certificate_host", "").strip()
             await self._node.change_settings(changes, partial(prepare_listeners, home, host=host))
             done = "saved"
-            if changes.get("backup.folder"):  # shows at once whether the folder can be used
-                self._node.backup_schedule.start()
+            if changes.get("backup.folder"):
+                key_page = await self._key_page(request, {"show": "on"})
+                self._node.backup_schedule.start()  # shows at once whether the folder can be used
+                if key_page is not None:
+                    return key_page
             if "test" in fields:
                 await self._node.notifier.send_test()
                 done = "tested"
@@ -479,14 +468,18 @@ class SettingsForms(Views):
 
     @post("/settings/backup/key", UserRole.ADMINISTRATOR)
     async def backup_key(self, request: Request) -> Response:
+        page = await self._key_page(request, await read_form(request))
+        return page or redirect(request, "/settings/backup")
+
+    async def _key_page(self, request: Request, fields: Fields) -> Response | None:
         """Show the backup key, and ask the user to type it back.
 
-        After that the page never shows it again.
+        None after that: the page never shows it again.
         """
-        fields = await read_form(request)
-        home = self._node.context.home
-        if not await trio.to_thread.run_sync(lacks_paper, home):
-            return redirect(request, "/settings/backup")
+        context = self._node.context
+        home = context.home
+        if not await trio.to_thread.run_sync(lacks_paper, home, context.config.config):
+            return None
         key = ""
         error = None
         if "show" in fields:
@@ -495,9 +488,10 @@ class SettingsForms(Views):
         elif "typed" in fields:
             try:
                 await trio.to_thread.run_sync(S3Setup(home).confirm_key, fields["typed"])
-                return redirect(request, "/settings/backup")
             except LocalFault as fault:
                 error = fault
+            else:
+                return None
         template = "settings_backup_key.html"
         return settings_page(self._writer, request, template, error, key=key, fields=fields)
 

@@ -20,11 +20,11 @@ from meshpacs.mesh.protocol.messages import (
     WantMetadata,
     WantRows,
 )
-from meshpacs.node.backup.backup import back_up
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.outgoing.gate import OtherMember, Withheld
 from tests.features.research.collections.lab import QUERY, TERMS, ct, research, store
+from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.whole_nodes import ALL_STUDIES, uids
 from tests.waiting import until
 
@@ -208,7 +208,7 @@ async def test_declining_withdraws_and_tells_the_reason(released):
 
 async def test_a_restored_source_learns_what_it_has_released_and_withdrawn(asked, tmp_path):
     north, file = asked.north, asked.north.home.collections_file
-    back_up(north.home, tmp_path / "backup", lambda *_: None)
+    back_up_plain(north.home, tmp_path / "backup", lambda *_: None)
     assert "collections/" not in (tmp_path / "backup" / "backup.json").read_text()
     await asked.release(north)
     await north.service.collections.opt_out(PatientId("ID77A", ""))
