@@ -147,5 +147,7 @@ def test_examples_use_existing_commands_and_options(page: Path) -> None:
     inline = re.findall(r"`(?:sudo )?meshpacs\s([a-z][^`]*)`", text)
     for example in {*blocks, *inline} - {"disk 1"}:  # that is the first line of a file
         words = shlex.split(example, comments=True)
-        known = {name for each in command_of(words).params for name in each.opts} | {"--help"}
+        known = {
+            name for each in command_of(words).params for name in (*each.opts, *each.secondary_opts)
+        } | {"--help"}
         assert {word for word in words if word.startswith("--")} <= known, example

@@ -26,6 +26,10 @@ RETIRED_COMMENTS = {
 """,
 }
 
+ENCRYPT_COMMENT = """\
+# Whether backups in new folders are encrypted. `meshpacs backup-key` shows their key.
+"""
+
 
 def convert_settings(home: Home) -> None:
     """Release 0.9.0 had options that are gone, and let a separate practice allow all holders.
@@ -54,7 +58,7 @@ def encrypt_new_backups(home: Home) -> None:
     """Up to release 0.9.0, `init` and `join` wrote `encrypt = false`, which nobody had chosen."""
     if home.needs_upgrade:
         with suppress(MeshError):  # a read-only file is the administrator's own
-            change_settings(home.config, {"backup.encrypt": True})
+            remove_setting(home.config, "backup.encrypt", ENCRYPT_COMMENT)
 
 
 def _keep_present_holders(home: Home) -> None:

@@ -247,9 +247,8 @@ def lacks_paper(home: Home, config: Config) -> bool:
     key = ""
     with suppress(LocalFault):  # the first backup creates it
         key = files.key().fingerprint
-    is_new = bool(config.backup_folder) and str(Path(config.backup_folder)) not in backups_made(
-        home
-    )
+    folder = config.backup_folder
+    is_new = bool(folder) and str(Path(folder)) not in backups_made(home)
     is_used = (is_new and config.backup_encrypt) or key in encrypted_backups(home).values()
     return is_used and key not in files.on_paper()
 
