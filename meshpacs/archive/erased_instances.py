@@ -75,6 +75,8 @@ class ErasedInstances:
         """Prevents `fill` from bringing back a file that is being removed."""
         self.adding = Lock()
         """Held around `add`, which any thread may call, and while a subfolder is deleted."""
+        self._returned: tuple[int, dict[str, list[Returned]]] = -1, {}
+        """The result of `returned`, after the last transaction that it is known to include."""
 
     def names(self) -> tuple[str, ...]:
         """The names of the subfolders of `hidden/`, one for each erased study."""
@@ -177,9 +179,18 @@ class ErasedInstances:
         self._storage.index.write(note)
 
     def returned(self) -> dict[str, list[Returned]]:
-        """The instances that were received again, by study. Any thread may call this."""
-        with self._storage.index.reader() as con:
-            return returned_studies(con)
+        """The instances that were received again, by study. Any thread may call this.
+
+        The index is read only after they have changed.
+        """
+        index = self._storage.index
+        included, found = self._returned
+        if included < index.last_return:
+            _, included = index.transactions
+            with index.reader() as con:
+                found = returned_studies(con)
+            self._returned = included, found
+        return found
 
     def keep_returned(self, study_uid: str) -> None:
         """Record a user's decision that the returned instances of a study stay."""

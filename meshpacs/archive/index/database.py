@@ -93,6 +93,18 @@ BEGIN SELECT note_outdated(study) FROM series WHERE series IN (old.series, new.s
 """
 """Temporary triggers that maintain `IndexDatabase.outdated`."""
 
+RETURNED_TRIGGERS = """
+CREATE TEMP TRIGGER return_added AFTER INSERT ON returned_instances
+BEGIN SELECT note_returned(); END;
+CREATE TEMP TRIGGER return_changed AFTER UPDATE ON returned_instances
+BEGIN SELECT note_returned(); END;
+CREATE TEMP TRIGGER return_removed AFTER DELETE ON returned_instances
+BEGIN SELECT note_returned(); END;
+CREATE TEMP TRIGGER return_repaired AFTER INSERT ON instances
+WHEN new.sop_uid IN (SELECT sop_uid FROM returned_instances) BEGIN SELECT note_returned(); END;
+"""
+"""Temporary triggers that maintain `IndexDatabase.last_return`."""
+
 
 class IndexTransaction(Mutable):
     """The transaction of a function given to `IndexDatabase.write`, valid until it returns."""
@@ -215,7 +227,13 @@ class IndexDatabase:
         removed earlier are used again.
         """
         self._writer.create_function("note_outdated", 1, self._note_outdated)
-        self._writer.executescript(OUTDATED_TRIGGERS)
+        self.last_return = self._transactions
+        """The last transaction that has changed the returned instances. Set before its commit."""
+        self._writer.create_function("note_returned", 0, self._note_returned)
+        self._writer.executescript(OUTDATED_TRIGGERS + RETURNED_TRIGGERS)
+
+    def _note_returned(self) -> None:
+        self.last_return = self._transactions
 
     def _note_outdated(self, study: int) -> None:
         with self._queue_lock:

@@ -117,7 +117,7 @@ def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
     yield f"{count_studies(len(done['erased']))} erased." if uids else NONE_EXPIRED
     if done["waiting"]:
         yield (
-            f"The founding clinic must approve the erasure of {len(done['waiting'])} more: "
+            f"{len(done['waiting'])} more hidden. The founding clinic must approve their deletion: "
             "meshpacs erase expired --approve"
         )
     if done["with_results"]:

@@ -5,7 +5,8 @@ from urllib.parse import quote
 import click
 
 from meshpacs.admin_client.transport import FIND_S, Client
-from meshpacs.admin_client.wording import clock, day, labels, plural, size
+from meshpacs.admin_client.wording import clock, count_studies, day, labels, plural, size
+from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, indented
@@ -24,7 +25,7 @@ COMMANDS = {
 
 STATES = {
     "applies": "applies",
-    "waiting": "waits for the founding clinic's approval",
+    "waiting": "hides the images; they are deleted only after the founding clinic's approval",
     "stopped": "was stopped",
     "held": "has no effect, because of a legal hold",
 }
@@ -64,6 +65,18 @@ RESTRICTION_STATES = {
 @click.option("--stop", is_flag=True, help="Stop an erasure: hidden copies are shown again.")
 @click.option("--approve", is_flag=True, help="Approve an erasure, as the founding clinic.")
 @click.option("--keep", is_flag=True, help="Accept an erased study that was sent again.")
+@click.option(
+    "--stop-all",
+    metavar="CLINIC",
+    shell_complete=completion.clinics,
+    help="Stop all erasures of a clinic, also future ones, as the founding clinic.",
+)
+@click.option(
+    "--allow",
+    metavar="CLINIC",
+    shell_complete=completion.clinics,
+    help="Let a clinic erase again after --stop-all.",
+)
 @yes_option
 def erase(
     study_uid: str | None,
@@ -76,6 +89,8 @@ def erase(
     stop: bool,
     approve: bool,
     keep: bool,
+    stop_all: str | None,
+    allow: str | None,
     yes: bool,
     home: Home,
 ) -> Output:
@@ -88,8 +103,11 @@ def erase(
     studies or one. For --stop and --approve, STUDY_UID can also be an id from this list, or
     `expired` for all erasures with that reason.
 
-    A study that is sent again is visible again. --list and `health` report it with its sender,
-    until you erase it again or accept it with --keep.
+    If erased images are sent again, nobody sees the study until you accept it with --keep. After
+    --reason requested, that also holds for a corrected study.
+
+    If a clinic's key is stolen, --stop-all stops its erasures of the last seven days, those that
+    wait for an approval, and all further ones.
 
     During a legal hold or the retention period, only a misfiled series or instance can be erased,
     with --reason wrong-patient. It is hidden at once, and deleted after they have ended.
@@ -99,10 +117,15 @@ def erase(
 
     Exits with 1 if something is left to do for some clinic.
     """
-    actions = [reason is not None, stop, approve, keep, list_all].count(True)
+    clinic = stop_all or allow
+    actions = sum(map(bool, (reason, stop, approve, keep, list_all, stop_all, allow)))
     if actions > 1:
-        raise click.UsageError("Use only one of --reason, --stop, --approve, --keep and --list.")
-    if not (study_uid or list_all):
+        raise click.UsageError(
+            "Use only one of --reason, --stop, --approve, --keep, --list, --stop-all and --allow."
+        )
+    if clinic and study_uid:
+        raise click.UsageError("--stop-all and --allow take no study.")
+    if not (study_uid or list_all or clinic):
         raise click.UsageError("Give a Study Instance UID, or use --list.")
     if not actions:
         raise click.UsageError("Add --reason to erase this study.")
@@ -110,6 +133,9 @@ def erase(
         raise click.UsageError("--series and --instance need --reason. --stop takes an id.")
     client = Client(home)
     yield from restore_warning(home)
+    if clinic:
+        yield from _decide_on_clinic(client, clinic, is_allowed=bool(allow))
+        return
     if reason is None:
         # Nothing new is erased: earlier erasures are listed, or one is decided on.
         if list_all:
@@ -134,6 +160,19 @@ def erase(
     left = erased["waiting"] or erased["unheard"] or erased["unsupporting"] or erased["others"]
     yield Answer(erased, incomplete=left)
     yield from _sentences(erased)
+
+
+def _decide_on_clinic(client: Client, clinic: str, *, is_allowed: bool) -> Output:
+    action = "allow" if is_allowed else "stop-all"
+    done = client.post(f"/v1/erasures/{action}", {"who": clinic}, answer_s=None)
+    yield Answer(done)
+    if is_allowed:
+        yield f"{done['name']} can erase again. Its stopped erasures stay stopped."
+        return
+    studies = count_studies(done["studies"])
+    yield f"Stopped the erasure of {studies}. Further erasures by {done['name']} have no effect."
+    yield "That includes the rightful ones of the last seven days; `meshpacs erase --list` has all."
+    yield f"If its key is stolen, also run: meshpacs revoke {done['node'][:8]}"
 
 
 def _confirm(look: Json, *, yes: bool) -> None:
@@ -164,7 +203,8 @@ def _sentences(document: Json) -> Lines:
     view = from_json(EraseView, document | members | {"names": names})
     if view.waiting:
         approve = f"meshpacs erase {view.study_uid} --approve"
-        yield f"More than 20 studies in an hour: the founding clinic must approve: {approve}"
+        yield f"{plural(view.instances, 'instance')} hidden, {size(view.bytes)}."
+        yield f"After 20 studies in an hour, the founding clinic must approve a deletion: {approve}"
     else:
         verb = "erased" if view.erased else "can be erased"
         yield f"{plural(view.instances, 'instance')} {verb}, {size(view.bytes)}."

@@ -56,19 +56,18 @@ LATER_US = 60 * SECOND
 RESTORED = phrase("This node was restored, and waits for the other clinics.")
 
 REASONS = {
-    State.WITHHELD: phrase("Studies that are restricted, unreleased or without consent stay here."),
+    State.WITHHELD: phrase(
+        "Studies that are restricted, unreleased, without consent or erased stay here."
+    ),
     State.REFUSED: phrase("The destination has refused some instances."),
 }
 
 LOOP = phrase("A study keeps growing, or returning under new UIDs. This may be a loop.")
-RETURNED = phrase(
-    "An erased study was received again. It is sent only after `meshpacs erase --keep`."
-)
 UNDECIDED = phrase(
     "A result may be about another clinic's patient. `meshpacs forward retry NAME STUDY_UID` "
     "sends it."
 )
-DOUBTS = LOOP, RETURNED, UNDECIDED
+DOUBTS = LOOP, UNDECIDED
 """The reasons for which a study is held."""
 
 
@@ -260,10 +259,6 @@ class RuleSender(Component):
         node = self._node
         archive = self._context.archive
         read = self._context.executor.read
-        if node.erasures.is_erased(study.uid):
-            returned = (await read(archive.hidden.returned)).get(study.uid, ())
-            if not all(item.is_kept for item in returned):
-                return RETURNED
         is_released = self.rule.sender or study.progress.released_us >= study.received_us
         if is_released or node.is_only_member:
             return ""

@@ -185,6 +185,8 @@ class QuestionExchange(Component):
         return stored
 
     async def _tell(self, link: Link, told: StoredQuestion) -> None:
+        if not told.is_ended and self._rules.is_hidden(told):
+            return
         if await self._as_told(told) is not told:
             await self._submissions.worker.catch_up()
             told = await self._as_told(told)

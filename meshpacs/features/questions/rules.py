@@ -94,13 +94,19 @@ class QuestionRules(Component):
             return sent
         return replace(sent, patients=tuple(now.values()), consent_of=tuple(agreed.values()))
 
-    def is_erased(self, question: Question, *, or_restricted: bool) -> bool:
+    def is_erased(self, question: Question, *, or_restricted: bool, final: bool = False) -> bool:
         """Whether an owner has erased one of the question's studies since the question was sent."""
         for study in question.studies:
-            erasure = self._notes.erased(study.study_uid, study.origin, restricted=or_restricted)
+            erasure = self._notes.erased(
+                study.study_uid, study.origin, restricted=or_restricted, final=final
+            )
             if erasure and erasure.withdraws(study.erased_version + 1):
                 return True
         return False
+
+    def is_hidden(self, stored: StoredQuestion) -> bool:
+        """Whether an erasure keeps a question from being shown or sent. For any thread."""
+        return self.is_erased(stored.question, or_restricted=False)
 
     def _is_ended_by_block(self, sent: StoredQuestion) -> bool:
         """Whether this clinic has blocked the receiver of a question that has not expired."""
@@ -110,9 +116,9 @@ class QuestionRules(Component):
 
     def applied(self, stored: StoredQuestion) -> StoredQuestion:
         """Return a question as the current decisions about its studies and receiver require."""
-        if self.is_erased(stored.question, or_restricted=not stored.is_sent):
+        if self.is_erased(stored.question, or_restricted=not stored.is_sent, final=True):
             return stored.removed()
-        if not stored.is_sent or not stored.study_uids:
+        if not stored.is_sent or not stored.study_uids or self.is_hidden(stored):
             return stored
         if not stored.is_withdrawn:
             stored = self._following_patients(stored)

@@ -24,8 +24,8 @@ class Measurements(Component):
 
     async def of(self, study_uid: str, user: str) -> list[Measurement]:
         """A user's measurements. Those of an erased image are hidden for as long as it is."""
-        select = "SELECT content FROM measurements WHERE study_uid = ? AND user = ? ORDER BY rowid"
-        rows = await self._store.execute(select, study_uid, user) if self._store.exists else []
+        rest = "measurements WHERE study_uid = ? AND user = ? ORDER BY rowid"
+        rows = await self._store.select("content", rest, study_uid, user)
         kept = [json.decode(content, type=Measurement) for (content,) in rows]
         erased = await self._erased(study_uid, {mark.image for mark in kept}) if kept else ()
         return [mark for mark in kept if mark.image not in erased]

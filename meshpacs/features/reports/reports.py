@@ -407,4 +407,4 @@ class Reports(Component):
             restricting or {entry.modality for entry in origins[origin]} <= NOTES
         ):
             raise Withheld  # the images are erased or restricted, and only additions are left
-        return StudyOrigin(study_uid, origin, self.submissions.erased_version(study_uid, origin))
+        return await self.submissions.begin_writing(study_uid, origin)

@@ -1,12 +1,14 @@
 """Adds reports to a node."""
 
+from functools import partial
+
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.features.attachments.attachments import Attachments
 from meshpacs.features.reports.archived import ArchivedReports
 from meshpacs.features.reports.needs import ReportNeeds
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.store import ReportStore
-from meshpacs.features.reports.submissions import Submissions
+from meshpacs.features.reports.submissions import Submissions, erased_version
 from meshpacs.node.core.checks import Report
 from meshpacs.node.core.home import Home
 from meshpacs.node.service import NodeService
@@ -18,8 +20,9 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
     gate = node.gate
     retrievals = node.retrievals
     archived = ArchivedReports(context, gate, ownership, attachments)
+    store = ReportStore(context.home.reports, partial(erased_version, node.note_exchange.store))
     submissions = Submissions(
-        context, ReportStore(context.home.reports), archived, node.note_exchange, ownership,
+        context, store, archived, node.note_exchange, ownership,
         node.access, gate, retrievals, node.audit, node.decisions,
     )  # fmt: skip
     node.decisions.follow(submissions.reconcile, Home.reports)

@@ -1,6 +1,7 @@
 """`ReportStore`: drafts, measurements, and signed reports that their owner has not stored yet."""
 
 import sqlite3
+from collections.abc import Callable
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -37,6 +38,8 @@ CREATE TABLE IF NOT EXISTS measurements (
 );
 """
 
+_TABLES = "texts", "measurements"
+
 _ROW = "study_uid = ? AND signed = ? AND user = ? AND id = ?"
 
 
@@ -48,7 +51,7 @@ class StudyOrigin(NamedTuple):
     erased: int
     """The manifest version of the node's last erasure of the study.
 
-    A later erasure removes the drafts and reports.
+    A later erasure hides the drafts and reports, and removes them once it is final.
     """
 
 
@@ -59,23 +62,45 @@ class SignedReport(NamedTuple):
 
 
 class ReportStore(SqliteStore):
-    def __init__(self, path: Path) -> None:
+    """Only `erased` and `remove_erased` reach the rows that an erasure hides."""
+
+    def __init__(self, path: Path, erased_version: Callable[[str, NodeId], int]) -> None:
+        """`erased_version` returns the present value of `StudyOrigin.erased`."""
         super().__init__(path, SCHEMA, "PRAGMA secure_delete = ON")
+        self._erased_version = erased_version
+
+    def _is_erased(self, written: StudyOrigin) -> bool:
+        return self._erased_version(written.study_uid, written.origin) > written.erased
+
+    async def select(self, columns: str, rest: str, *values: object) -> list[Any]:
+        """Run `SELECT columns FROM rest`, and leave out the hidden rows."""
+        select = f"SELECT DISTINCT study_uid, origin, erased, {columns} FROM {rest}"  # noqa: S608
+        rows = await self.execute(select, *values) if self.exists else []
+        return [row[3:] for row in rows if not self._is_erased(StudyOrigin._make(row[:3]))]
 
     async def _select(self, columns: str, study_uid: str, where: str = "1") -> list[Any]:
         """The rows of one study, or of all."""
-        select = f"SELECT {columns} FROM texts WHERE ? IN ('', study_uid) AND {where}"  # noqa: S608
-        return await self.execute(f"{select} ORDER BY rowid", study_uid) if self.exists else []
+        rest = f"texts WHERE ? IN ('', study_uid) AND {where} ORDER BY rowid"
+        return await self.select(columns, rest, study_uid)
 
     async def origins(self, study_uid: str = "") -> list[StudyOrigin]:
-        rows = await self._select("DISTINCT study_uid, origin, erased", study_uid)
+        rows = await self._select("study_uid, origin, erased", study_uid)
         return list(map(StudyOrigin._make, rows))
 
-    async def measured(self, study_uid: str = "") -> list[StudyOrigin]:
-        """Like `origins`, for the studies with measurements."""
-        select = "SELECT DISTINCT study_uid, origin, erased FROM measurements"
-        among = (f"{select} WHERE study_uid = ?", study_uid) if study_uid else (select,)
-        return list(map(StudyOrigin._make, await self.execute(*among) if self.exists else ()))
+    async def measured(self, study_uid: str) -> list[StudyOrigin]:
+        """Like `origins`, for a study's measurements."""
+        rest = "measurements WHERE study_uid = ?"
+        rows = await self.select("study_uid, origin, erased", rest, study_uid)
+        return list(map(StudyOrigin._make, rows))
+
+    async def erased(self, study_uid: str = "") -> list[StudyOrigin]:
+        """The origins of the hidden rows of one study, or of all."""
+        select = " UNION ".join(
+            f"SELECT study_uid, origin, erased FROM {table} WHERE ?1 IN ('', study_uid)"  # noqa: S608
+            for table in _TABLES
+        )
+        rows = await self.execute(select, study_uid) if self.exists else []
+        return list(filter(self._is_erased, map(StudyOrigin._make, rows)))
 
     async def studies(self, *, signed: bool) -> set[str]:
         """The studies with a signed report, or those with a draft."""
@@ -120,17 +145,19 @@ class ReportStore(SqliteStore):
         update = "UPDATE texts SET content = ? WHERE signed AND id = ?"
         await self.execute(update, json.encode(report), report.uid)
 
-    async def remove(self, study_uid: str, name: str = "") -> int:
-        """Remove one draft or report, and return 1; or all of a study's, and its measurements.
-
-        They are also removed from SQLite's write-ahead log.
-        """
-        delete = "DELETE FROM texts WHERE study_uid = ? AND ? IN ('', id) RETURNING 1"
+    async def remove(self, study_uid: str, name: str) -> int:
+        """Remove one draft or report, also from SQLite's write-ahead log, and return 1."""
+        delete = "DELETE FROM texts WHERE study_uid = ? AND id = ? RETURNING 1"
         removed = await self.execute(delete, study_uid, name)
-        if not name:
-            await self.execute("DELETE FROM measurements WHERE study_uid = ?", study_uid)
         await self.empty_log()
         return len(removed)
+
+    async def remove_erased(self, written: StudyOrigin) -> None:
+        """Remove the drafts, reports and measurements of one result of `erased`."""
+        for table in _TABLES:
+            delete = f"DELETE FROM {table} WHERE study_uid = ? AND origin = ? AND erased = ?"  # noqa: S608
+            await self.execute(delete, *written)
+        await self.empty_log()
 
 
 def _draft(con: sqlite3.Connection, study_uid: str, user: str, name: str) -> DraftView | None:

@@ -22,9 +22,10 @@ from meshpacs.common.workers import RETRY, Worker
 from meshpacs.features.reports.archived import ArchivedReports
 from meshpacs.features.reports.documents import check_size, report_text
 from meshpacs.features.reports.marks import KeyView, KeyViews
-from meshpacs.features.reports.store import ReportStore, SignedReport
+from meshpacs.features.reports.store import ReportStore, SignedReport, StudyOrigin
 from meshpacs.features.reports.views import ReportView
 from meshpacs.mesh.protocol.messages import ReportAnswer, SubmitReport
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
@@ -37,6 +38,7 @@ from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.patient_naming import without_names
 from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.reported_images import is_coverage
 
@@ -47,6 +49,12 @@ REFUSED_S = 600.0
 
 SIGNED = "signed a report"
 """The detail of the audit entry for a signed report."""
+
+
+def erased_version(notes: NoteStore, study_uid: str, origin: NodeId, *, final: bool = False) -> int:
+    """A number that grows when an origin's whole part of a study is erased."""
+    erasure = notes.erased(study_uid, origin, restricted=False, final=final)
+    return 0 if erasure is None else erasure.version + erasure.whole
 
 
 class Submissions(Component):
@@ -64,17 +72,28 @@ class Submissions(Component):
     def __post_init__(self) -> None:
         self.worker = Worker("reports", self._submit_all, REFUSED_S, on_stop=self.store.close)
         self._context.requests.serve(SubmitReport, self._answer)
+        self._exchange.on_new((Act.END, Act.STOP_ALL), self._submit_soon)
 
-    def erased_version(self, study_uid: str, origin: NodeId) -> int:
-        """A number that grows when an origin's whole part of a study is erased."""
-        erasure = self._exchange.store.erased(study_uid, origin, restricted=False)
-        return 0 if erasure is None else erasure.version + erasure.whole
+    async def _submit_soon(self) -> None:
+        """Submit the reports that a stopped erasure had hidden."""
+        self.worker.wake()
 
     async def reconcile(self, _resolver: Resolver) -> None:
-        """Remove what users have written about the studies that their origin has erased."""
-        for study_uid, origin, erased in await self.store.origins() + await self.store.measured():
-            if self.erased_version(study_uid, origin) > erased:
-                await self.store.remove(study_uid)
+        """Remove what users have written about a study, once its origin's erasure is final."""
+        notes = self._exchange.store
+        for written in await self.store.erased():
+            if (
+                erased_version(notes, written.study_uid, written.origin, final=True)
+                > written.erased
+            ):
+                await self.store.remove_erased(written)
+
+    async def begin_writing(self, study_uid: str, origin: NodeId) -> StudyOrigin:
+        """The origin of a new text or measurement, which replaces those from before an erasure."""
+        for written in await self.store.erased(study_uid):
+            await self.store.remove_erased(written)
+        version = erased_version(self._exchange.store, study_uid, origin)
+        return StudyOrigin(study_uid, origin, version)
 
     def view(self, signed: SignedReport) -> ReportView:
         owner = self._ownership.owner_of(signed.origin)

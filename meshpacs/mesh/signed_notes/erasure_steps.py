@@ -83,13 +83,11 @@ def hidden_step(table: NoteTable, study: Digest, now_s: int, *, is_current: bool
     notes = table.notes
     erasures = notes.erasures(study)
     if erasures:
-        # A restriction hides copies even while it waits for a founder.
         waits = any(notes.state(erasure) is ErasureState.WAITING for erasure in erasures)
         due = is_current and now_s >= delete_s(table, erasures, now_s)
         waits = waits or bool(notes.holds(study))
         return HiddenStep.DELETE if due and not waits else HiddenStep.KEEP
-    states = {notes.state(erasure) for erasure in notes.about(study, *WITHDRAWALS)}
-    if states <= {ErasureState.WAITING} and not is_current:
+    if not (is_current or notes.about(study, *WITHDRAWALS)):
         return HiddenStep.KEEP  # this node has lost notes; they will be synchronized again
     return HiddenStep.RESTORE
 
@@ -112,6 +110,22 @@ def delete_s(table: NoteTable, erasures: Collection[SignedNote], now_s: int) -> 
     # A note was not learnt before it was signed, whatever this node's clock said then.
     signed_s = (signed.note.at_s for signed in needed if signed.note.at_s <= now_s)
     return max((max(chain(map(table.learnt_s, needed), signed_s)) + STOPPABLE_S, *kept_s))
+
+
+def is_final(table: NoteTable, erasure: SignedNote, heard_s: int) -> bool:
+    """Whether an erasure removes the records beside the images, such as drafts and orders.
+
+    A stop cannot bring these back, and a member's signature may be a thief's. So the erasure must
+    have been ordered at this node, or confirmed by a founder, or have outlasted its week.
+    `heard_s` is the time up to which this node has heard of all stops.
+    """
+    notes = table.notes
+    return notes.state(erasure) is ErasureState.APPLIES and (
+        table.is_ordered_here(erasure)
+        or erasure.by_founder
+        or bool(notes.approvals(erasure))
+        or table.learnt_s(erasure) + STOPPABLE_S <= heard_s
+    )
 
 
 class DueReceipt(Frozen):
@@ -200,11 +214,17 @@ def _applying(notes: StudyNotes, batch: SignedNote) -> Iterator[tuple[int, bytes
 
 
 def not_due_yet(table: NoteTable, studies: Iterable[Digest], now_s: int) -> list[Digest]:
-    """Those of the studies that a batch keeps hidden, and that are not due for deletion yet."""
+    """Those of the studies that are not due for deletion: of a batch, or awaiting a founder."""
+    notes = table.notes
+
+    def waits(erasure: SignedNote) -> bool:
+        return notes.state(erasure) is ErasureState.WAITING
+
     keys = {
         key
         for batch in table.disk.unfinished()
-        if now_s < delete_s(table, [batch], now_s)
-        for _, key in _applying(table.notes, batch)
+        if waits(batch) or now_s < delete_s(table, [batch], now_s)
+        for _, key in _applying(notes, batch)
     }
+    keys |= {erasure.note.about[:KEY_BYTES] for erasure in filter(waits, notes.all(Act.ERASE))}
     return [study for study in studies if study[:KEY_BYTES] in keys]

@@ -59,6 +59,9 @@ CREATE TABLE IF NOT EXISTS compared (
     at_s INTEGER NOT NULL
 ) WITHOUT ROWID;
 
+-- The erasures and batches that this node has signed itself, and not a thief of its key.
+CREATE TABLE IF NOT EXISTS ordered_here (digest BLOB PRIMARY KEY) WITHOUT ROWID;
+
 -- For how many hours this node has run since it hid instances of a study.
 CREATE TABLE IF NOT EXISTS hidden_hours (study BLOB PRIMARY KEY, hours INTEGER NOT NULL);
 
@@ -129,6 +132,7 @@ class NoteTable:
             self._remember(number, signed, learnt_s, counted_s, over=over)
         con.execute("RELEASE loading")
         self._compared: dict[bytes, int] = dict(con.execute("SELECT node, at_s FROM compared"))
+        self._ordered_here = {digest for (digest,) in con.execute("SELECT * FROM ordered_here")}
 
     def reload(self) -> None:
         """Reload the notes from the database after a failed transaction.
@@ -208,6 +212,15 @@ class NoteTable:
         after_s = at_s - HOUR_S
         within = bisect_right(times, at_s) - bisect_right(times, after_s)
         return max(0, study_notes.ERASURES_AN_HOUR - within - self.disk.counted(by, after_s, at_s))
+
+    def note_ordered_here(self, signed: SignedNote) -> None:
+        """Note that a command at this node has made a note, if that is an erasure."""
+        if signed.note.act in (*ERASURES, Act.BATCH):
+            self._con.execute("INSERT OR IGNORE INTO ordered_here VALUES (?)", (signed.digest,))
+            self._ordered_here.add(signed.digest)
+
+    def is_ordered_here(self, erasure: SignedNote) -> bool:
+        return (erasure.batch.digest if erasure.batch else erasure.digest) in self._ordered_here
 
     def signed_by(self, by: bytes) -> int:
         """The number of a signer's notes."""

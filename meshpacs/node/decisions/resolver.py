@@ -151,9 +151,23 @@ class Resolver(Component):
 
         return await self._context.executor.read(work)
 
-    def _erasures(self, study_uid: str) -> list[StudyNote]:
+    def is_only_hidden(self, study_uid: str) -> bool:
+        """Whether an erasure hides a study, but must not remove its records yet.
+
+        If this clinic has erased its part, the other owners' erasures do not delay that.
+        """
+        erasures = self._in_force(study_uid)
+        own = [signed for signed in erasures if self._ownership.is_ours(origin_of(signed.note))]
+        return not all(map(self._store.is_final, own or erasures))
+
+    def _in_force(self, study_uid: str) -> list[SignedNote]:
         notes = self._store.table.notes.erasures(self._store.digest(study_uid))
-        return [signed.note for signed in notes if signed.note.act in ERASURES]
+        return [signed for signed in notes if signed.note.act in ERASURES]
+
+    def _erasures(self, study_uid: str) -> list[StudyNote]:
+        """The erasures of a study that its records follow."""
+        is_hidden = self.is_only_hidden(study_uid)
+        return [] if is_hidden else [signed.note for signed in self._in_force(study_uid)]
 
     def _was_misfiled(self, study_uid: str) -> bool:
         """Whether the last erasure of an erased study says that it was not its patient's."""

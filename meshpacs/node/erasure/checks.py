@@ -8,7 +8,6 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S
 from meshpacs.node.core.checks import day_of
-from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.erasure.views import ErasureView
 from meshpacs.node.study_state.views import ReceiptState
 
@@ -35,7 +34,8 @@ def erasure_problems(
                     "erasures or restrictions wait",
                 ),
             ),
-            "`meshpacs erase --list` shows them. Approve each there with --approve, or --stop it.",
+            "`meshpacs erase --list` shows them. Approve each there with --approve, or --stop it. "
+            "After the theft of a key, run `meshpacs erase --stop-all CLINIC`.",
         )
     applying = [erasure for erasure in erasures if erasure.state == "applies"]
     if held := [erasure for erasure in applying if erasure.held_by]:
@@ -112,34 +112,20 @@ def _shown_parts(erasures: Sequence[ErasureView], own: NodeId, now_us: Micros) -
 
 
 def returned_studies(erasures: Sequence[ErasureView]) -> Iterator[Problem]:
-    """Report the senders of erased studies that are visible again, until a user decides.
-
-    A changed version of a wrong or faulty study is probably its correction, and only a note.
-    """
-    unwanted = Counter[str]()
-    corrected = Counter[str]()
+    """Report the senders of the erased studies that wait for an administrator's decision."""
+    senders = Counter[str]()
     for erasure in erasures:
-        if (returned := erasure.returned) and not returned.kept:
-            is_changed = not (returned.unchanged or returned.uncompared)
-            is_expected = erasure.reason in CORRECTABLE and is_changed
-            (corrected if is_expected else unwanted).update(returned.senders)
-    remedy = phrase(
-        "`meshpacs erase --list` names them. Erase each again, or accept it with `meshpacs erase "
-        "STUDY_UID --keep`."
-    )
-    for sender, count in sorted(unwanted.items()):
+        if erasure.returned and erasure.returned.withheld:
+            senders.update(erasure.returned.senders)
+    for sender, count in sorted(senders.items()):
         yield Problem(
             Health.DEGRADED,
-            "{name} has sent {studies} again after the erasure, and the images are visible.",
-            remedy,
-        ).format(name=sender, studies=counted(count, "study", "studies"))
-    for sender, count in sorted(corrected.items()):
-        yield Problem(
-            Health.FINE, "{name} has sent a changed version of {studies} after the erasure.", remedy
+            "{name} has sent {studies} again after the erasure. Nobody sees the images until you "
+            "decide.",
+            "`meshpacs erase --list` names them. Erase each again, or accept it with `meshpacs "
+            "erase STUDY_UID --keep`.",
         ).format(name=sender, studies=counted(count, "study", "studies"))
 
-
-CORRECTABLE = EraseReason.WRONG_PATIENT, EraseReason.FAULTY
 
 UNFINISHED = {
     ReceiptState.OPEN: (

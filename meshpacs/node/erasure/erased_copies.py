@@ -28,6 +28,7 @@ from meshpacs.mesh.signed_notes import batches, erasure_steps
 from meshpacs.mesh.signed_notes.study_notes import (
     ALL_VERSIONS,
     AUTOMATIC,
+    ERASURES,
     STOPPABLE_S,
     WITHDRAWALS,
     Act,
@@ -42,6 +43,7 @@ from meshpacs.node.core.study_changes import POLL_S, Changed, StudyChanges
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.erasure.compaction import Compaction
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
+from meshpacs.node.erasure.returned_studies import ReturnedStudies
 from meshpacs.node.erasure.undecided_copies import (
     WithdrawnResults,
     is_patients_wish,
@@ -59,7 +61,7 @@ POSTPONED_S = 5.0
 """Seconds until hiding is retried for a study that is being fetched."""
 
 WAITING_AT_ONCE = 100
-"""Hidden studies of batches that are looked at in one pass before their deletion is due."""
+"""Hidden studies that are looked at in one pass although they are `not_due_yet`."""
 
 
 class ErasedCopies(Component):
@@ -72,6 +74,7 @@ class ErasedCopies(Component):
     _ownership: Ownership
     _hidden_copies: RestrictedCopies
     _gate: Gate
+    _returned: ReturnedStudies
     _kept_inside: Callable[[], Collection[str]]
 
     def __post_init__(self) -> None:
@@ -167,12 +170,30 @@ class ErasedCopies(Component):
                     with logged("erasures_not_applied"):
                         await self._finish(study, uids.get(study, ""))
                 await self._context.executor.write(self._delete_damaged_databases)
+                await self._context.executor.read(self._returned.announce_released)
+                await self._note_heard()
                 await self._sign_receipts(erased, postponed)
                 if hidden:  # only now, so that one compaction covers all deletions of this pass
                     self.compaction.worker.wake()
         except trio.Cancelled:  # the link that brought the notes has closed
             self._applier.wake()
             raise
+
+    async def _note_heard(self) -> None:
+        """Let the erasures become final whose week has passed, so that their records go."""
+        store = self._store
+        now_s = store.now_s
+        if (
+            abs(now_s - store.heard_s) >= HOUR_S // 2
+            and store.table.count((*ERASURES, Act.BATCH))
+            and self._has_all_notes()
+            and erasure_steps.is_clock_right(await self._offsets(), erasure_steps.DELETE_OFFSET_S)
+        ):
+            store.heard_s = now_s
+            self._context.revision.advance()
+
+    def _has_all_notes(self) -> bool:
+        return self._exchange.is_current and not self._context.home.heard_since_restore.exists()
 
     def _hidden_in_turn(self) -> list[Digest]:
         """The hidden studies to examine in this pass. Runs in a worker thread.
@@ -362,9 +383,8 @@ class ErasedCopies(Component):
         hidden = self._context.archive.hidden
         name = study.hex()
         may_lack_notes = self._context.home.heard_since_restore.exists()
-        is_current = self._exchange.is_current and not may_lack_notes
         step = erasure_steps.hidden_step(
-            self._store.table, study, self._store.now_s, is_current=is_current
+            self._store.table, study, self._store.now_s, is_current=self._has_all_notes()
         )
         if (
             study_uid

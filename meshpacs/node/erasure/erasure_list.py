@@ -6,11 +6,9 @@ from functools import cache
 
 import trio
 
-from meshpacs.archive.index.returned_instances import Returned
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Digest, NodeId
 from meshpacs.common.limits import MAX_LISTED_ERASURES
-from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.signed_notes import batches
 from meshpacs.mesh.signed_notes.erasure_steps import OWN_PART, delete_s
@@ -25,7 +23,8 @@ from meshpacs.mesh.signed_notes.study_notes import (
 )
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.released_studies import NothingReleased, ReleasedStudies
-from meshpacs.node.erasure.views import ErasedStudy, ErasureView, MovedPart, ReturnedView
+from meshpacs.node.erasure.returned_studies import ReturnedStudies, ReturnedStudy
+from meshpacs.node.erasure.views import ErasedStudy, ErasureView, MovedPart
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.node.study_state.receipts import Receipts
@@ -45,6 +44,7 @@ class ErasureList(Component):
     _context: NodeContext
     _exchange: NoteExchange
     _ownership: Ownership
+    _returned: ReturnedStudies
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
@@ -75,38 +75,16 @@ class ErasureList(Component):
 
         While the archive's disk fails, which `status` reports, they are left out.
         """
-        found: dict[SignedNote, tuple[str, ReturnedView]] = {}
+        every: list[ReturnedStudy] = []
         with trio.move_on_after(ARCHIVE_S), suppress(MeshError):
-            found = await self._context.executor.read(self._find_returned, study_uid)
-        by_id = {erasure_id(erasure): returned for erasure, returned in found.items()}
+            every = await self._context.executor.read(list, self._returned.all())
+        found = [study for study in every if study_uid in ("", study.study_uid)]
+        by_id = {erasure_id(study.erasure): study for study in found}
         listed = [view for view in views if view.id not in by_id]
-        for view in await self.views(found) if found else ():
-            uid, returned = by_id[view.id]
+        for view in await self.views([study.erasure for study in found]) if found else ():
+            uid, _, returned = by_id[view.id]
             listed.append(replace(view, study_uid=uid, returned=returned))
         return tuple(sorted(listed, key=lambda view: -view.at_us))
-
-    def _find_returned(self, study_uid: str) -> dict[SignedNote, tuple[str, ReturnedView]]:
-        """The UID and the returned instances of each erased study, by its latest erasure."""
-        found = {}
-        for uid, groups in self._context.archive.hidden.returned().items():
-            if study_uid not in ("", uid):
-                continue
-            in_force = self._store.table.notes.erasures(self._store.digest(uid))
-            whole = (
-                signed
-                for signed in in_force
-                if signed.note.act in ERASURES and not parts_of(signed.note)
-            )
-            erasure = max(whole, key=lambda signed: signed.note.at_s, default=None)
-            if erasure is None:
-                continue
-            # This node's own erasure has removed all earlier records, whatever the clock says.
-            is_own = erasure.note.act == Act.ERASE and erasure.note.by == self._context.node
-            if later := [
-                group for group in groups if is_own or group.last_us >= erasure.note.at_s * SECOND
-            ]:
-                found[erasure] = uid, _returned_view(later)
-        return found
 
     async def erased_studies(self) -> list[ErasedStudy]:
         """The erasures in force of all studies whose UIDs this node knows."""
@@ -116,7 +94,7 @@ class ErasureList(Component):
             uids = table.study_uids(erasure.note.about for erasure in erasures)
             for erasure in erasures:
                 uid = uids.get(erasure.note.about)
-                if uid and table.notes.state(erasure) in (ErasureState.APPLIES, ErasureState.HELD):
+                if uid and table.notes.state(erasure) is not ErasureState.STOPPED:
                     is_ours = self._ownership.is_ours(erasure.note.by)
                     yield ErasedStudy(uid, len(parts_of(erasure.note)), is_ours)
 
@@ -244,19 +222,6 @@ class ErasureList(Component):
                 is_split = bool(await store.call(table.study_uids, batches.keys_of(signed.note)))
             ordered += batches.erasures_in(signed) if is_split else [signed]
         return ordered
-
-
-def _returned_view(groups: Collection[Returned]) -> ReturnedView:
-    """Once a study is kept, new series may join it. Only an erased instance is reported again."""
-    is_reopened = any(group.is_unchanged and not group.is_kept for group in groups)
-    return ReturnedView(
-        instances=sum(group.instances for group in groups),
-        unchanged=sum(group.instances for group in groups if group.is_unchanged),
-        senders=tuple(sorted({group.sender or phrase("an unknown sender") for group in groups})),
-        at_us=max(group.last_us for group in groups),
-        kept=any(group.is_kept for group in groups) and not is_reopened,
-        uncompared=sum(group.instances for group in groups if group.is_uncompared),
-    )
 
 
 def _studies_in(erasure: SignedNote) -> int:

@@ -46,28 +46,29 @@ def laboratory_findings(view: Laboratories) -> Iterator[str]:
 
 def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
     """Sentences about each clinic's progress. `day` is `delete_us`, formatted for the reader."""
-    if view.state != "applies":
+    if view.state not in ("applies", "waiting"):
         return
     if view.moved:
         yield phrase("These images were moved to the study {uid}.", uid=view.moved.to_study)
     if returned := view.returned:
         yield phrase(
-            "The study is visible again: since the erasure, {names} has sent {instances} "
-            "({n} unchanged).",
+            "Since the erasure, {names} has sent {instances} ({n} unchanged).",
             names=joined(*returned.senders, by=", "),
             instances=counted(returned.instances, "instance", "instances"),
             n=phrase("an unknown number") if returned.uncompared else returned.unchanged,
         )
         if returned.kept:
             yield phrase("This clinic has decided to keep it.")
-        else:
+        elif returned.withheld:
             yield phrase(
-                "Erase it again, or accept it with `meshpacs erase {uid} --keep`.",
+                "Nobody sees the study. Erase it again, or accept it with `meshpacs erase {uid} "
+                "--keep`.",
                 uid=view.study_uid,
             )
     receipts = [receipt for receipt in view.receipts if receipt.name != view.kept_by]
     yield from naming("Hidden copies are kept for the legal hold of {names}.", view.held_by)
-    if not view.held_by and any(receipt.state not in ("deleted", "heard") for receipt in receipts):
+    has_copies = any(receipt.state not in ("deleted", "heard") for receipt in receipts)
+    if has_copies and view.state == "applies" and not view.held_by:
         condition = phrase(", if the owner has the study") if view.kept_by else ""
         yield phrase("Hidden copies are deleted on {day}{condition}.", day=day, condition=condition)
     for state in RECEIPTS:  # noqa: PLC0206 - the test of translations follows only subscripts
@@ -114,7 +115,7 @@ def plan_findings(view: EraseView) -> Iterator[str]:
     yield from naming(left, view.former_owners)
     if view.instances:
         listed = "Copies at {names}: `meshpacs erase --list` shows who has hidden them."
-        yield from naming(listed if view.erased else "Copies at {names}.", copies)
+        yield from naming(listed if view.erased or view.waiting else "Copies at {names}.", copies)
     yield from naming(
         "No answer from {names}. They erase their copies when they are back.", unheard
     )

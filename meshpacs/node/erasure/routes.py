@@ -26,6 +26,16 @@ async def _erasures(erasure_list: ErasureList, *, study_uid: str = "") -> object
     return {"erasures": await erasure_list.erasures(study_uid)}
 
 
+@ROUTES.add("POST /v1/erasures/stop-all")
+async def _stop_all(erasures: Erasures, *, who: str) -> object:
+    return await erasures.member_stops.stop_all(who)
+
+
+@ROUTES.add("POST /v1/erasures/allow")
+async def _allow(erasures: Erasures, *, who: str) -> object:
+    return await erasures.member_stops.allow(who)
+
+
 @ROUTES.add("POST /v1/delete")
 async def _delete(
     deletion: LocalDeletion, *, study_uid: str, confirmed: bool = False, even_if_last: bool = False

@@ -44,7 +44,7 @@ class ExpiredErasure(Frozen):
 
     erased: tuple[str, ...]
     waiting: tuple[str, ...]
-    """Studies that wait for a founder's approval."""
+    """Studies that are only hidden until a founder approves."""
     left: Mapping[str, str]
     """For each study that was not erased, the reason."""
     unsupporting: tuple[str, ...] = ()
@@ -77,7 +77,7 @@ class Laboratories(Frozen):
 
 
 class ReturnedView(Frozen):
-    """The instances of an erased study that this node has received since, and shows."""
+    """The instances of an erased study that this node has received since."""
 
     instances: int
     unchanged: int
@@ -90,6 +90,8 @@ class ReturnedView(Frozen):
     """Whether a user has decided that they stay."""
     uncompared: int = 0
     """The number of instances of which it is no longer known whether they are unchanged."""
+    withheld: bool = False
+    """Whether nobody gets the study until an administrator accepts it."""
 
 
 class MovedPart(Frozen):
@@ -133,6 +135,15 @@ class ErasureView(Frozen):
     """Set if the erasure is half of a move that this clinic has made. It cannot be stopped."""
 
 
+class MemberStop(Frozen):
+    """The result of stopping all erasures of a member, or of allowing them again."""
+
+    node: NodeId
+    name: str
+    studies: int
+    """The studies whose erasure this command has stopped."""
+
+
 class ErasedPatient(Frozen):
     """A patient whose instances an erasure concerns."""
 
@@ -168,7 +179,7 @@ class EraseView(Frozen):
     study_uid: str
     erased: bool
     waiting: bool
-    """Whether a founder must approve the erasure, because there were too many within an hour."""
+    """Whether the images are only hidden until a founder approves, after too many in an hour."""
     instances: int
     """Instances that only this clinic owns."""
     bytes: int

@@ -113,7 +113,7 @@ class Rules(NamedTuple):
     It comes first, as the other rules need them.
     """
     decisions: Rule
-    """Restrictions, opt-outs, missing consents and unreleased studies."""
+    """Restrictions, opt-outs, missing consents, and unreleased and returned studies."""
     excluded_holder: Rule
     """Studies whose owner does not allow this clinic to pass them on."""
 

@@ -38,13 +38,15 @@ class No(StrEnum):
     """The study came with a question, and its patient has agreed to nothing else."""
     NO_CONSENT_ELSEWHERE = "no_consent_elsewhere"
     """The study is a copy, and its owner lacks a consent. `ReadAccess` keeps it from readers."""
+    RETURNED = "returned"
+    """The study was erased and has come back. This clinic's users do not get it either."""
 
 
-OWNER_KEEPS = (No.UNRELEASED, No.RESTRICTED, No.NO_CONSENT)
+OWNER_KEEPS = (No.RETURNED, No.UNRELEASED, No.RESTRICTED, No.NO_CONSENT)
 STAYS_INSIDE = (*OWNER_KEEPS, No.RESTRICTED_ELSEWHERE, No.CONFINED)
 
 BINDING: Mapping[type, tuple[No, ...]] = {
-    gate.LocalUser: (),
+    gate.LocalUser: (No.RETURNED,),
     # For members, an emergency overrides `RESTRICTED`, and a question overrides `NO_CONSENT`.
     gate.OtherMember: STAYS_INSIDE,
     gate.CopyHolder: (*STAYS_INSIDE, No.NO_CONSENT_ELSEWHERE),
@@ -69,6 +71,8 @@ class Recipients(Component):
         match no:
             case No.OPTED_OUT:
                 return self._opt_outs.of_any_owner()
+            case No.RETURNED:
+                return self._context.archive.returned()
             case No.UNRELEASED:
                 return self._unreleased
             case No.NO_CONSENT:
@@ -106,8 +110,9 @@ class Recipients(Component):
 
     async def withheld(self, to: Recipient) -> Collection[str]:
         """The studies that a recipient must not get. This is a rule of the gate."""
-        if not (reasons := BINDING[type(to)]):
-            return ()
+        if isinstance(to, gate.LocalUser):  # each image asks, so nothing else is looked up
+            return () if to.upkeep else self._context.archive.returned()
+        reasons = BINDING[type(to)]
         if No.OPTED_OUT in reasons:
             return await self._context.executor.read(self.studies, *reasons)
         care = await self._restrictions.coverage()  # mostly without a thread
@@ -145,7 +150,7 @@ class Recipients(Component):
 
     def for_emergencies(self) -> dict[str, PatientId]:
         """The studies that emergency access can open, with their restricted patients."""
-        closed = self.studies(No.UNRELEASED, No.NO_CONSENT, No.CONFINED)
+        closed = self.studies(No.RETURNED, No.UNRELEASED, No.NO_CONSENT, No.CONFINED)
         return {
             u: patients for u, patients in self._restrictions.studies().items() if u not in closed
         }

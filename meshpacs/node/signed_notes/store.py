@@ -15,7 +15,7 @@ from meshpacs.common.ids import Digest, Micros, NodeId
 from meshpacs.common.members import STUDY_KEYS_RELEASE
 from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.authentication import RosterCrypto
-from meshpacs.mesh.signed_notes import study_keys, study_notes
+from meshpacs.mesh.signed_notes import erasure_steps, study_keys, study_notes
 from meshpacs.mesh.signed_notes.note_sync import ReadNote
 from meshpacs.mesh.signed_notes.note_table import SCHEMA, NoteTable
 from meshpacs.node.core.init_join import StoredIdentity
@@ -56,6 +56,8 @@ class NoteStore(SqliteStore):
             self.is_new = True
         self.withdrawals = 0
         """Erasures, restrictions and opt-outs that this node has signed since its start."""
+        self.heard_s = 0
+        """The time up to which this node has certainly heard of all stops of erasures."""
         self._secret = identity.identity.secret_key(study_keys.SECRET_PURPOSE)
         stored = self._query("SELECT secret FROM key_secrets", ())
         self._secrets: frozenset[bytes] = frozenset(secret for (secret,) in stored)
@@ -138,12 +140,21 @@ class NoteStore(SqliteStore):
         return self.table.can_sign(self.signer(as_founder=as_founder), act, self.now_s)
 
     def erased(
-        self, study_uid: str, origin: NodeId, *, restricted: bool = True
+        self, study_uid: str, origin: NodeId, *, restricted: bool = True, final: bool = False
     ) -> study_notes.Erasure | None:
-        """The withdrawn part of an origin's manifests; see `StudyNotes.erased`. Thread-safe."""
+        """The withdrawn part of an origin's manifests; see `StudyNotes.erased`. Thread-safe.
+
+        With `final`, the erasures that only hide so far do not count.
+        """
         if not len(notes := self.table.notes):
             return None
-        return notes.erased(self.digest(study_uid), origin, restricted=restricted)
+        only = self.is_final if final else None
+        return notes.erased(self.digest(study_uid), origin, restricted=restricted, only=only)
+
+    def is_final(self, withdrawal: study_notes.SignedNote) -> bool:
+        """See `erasure_steps.is_final`. A restriction never only hides. For any thread."""
+        is_restriction = withdrawal.note.act == study_notes.Act.RESTRICT
+        return is_restriction or erasure_steps.is_final(self.table, withdrawal, self.heard_s)
 
     def seal(self, study_uid: str, content: bytes) -> bytes:
         """Encrypt a note's details for all members. For a patient's, use `NoteSealing`."""
@@ -288,6 +299,7 @@ class NoteStore(SqliteStore):
             while self.table.has(signed.digest):  # e.g. a hold placed again within a second
                 note = replace(note, at_s=note.at_s + 1)
                 signed = study_notes.write_note(note, sign, by_founder=as_founder)
+            self.table.note_ordered_here(signed)
             self.table.add([signed], now_s)
             # Or members would seem to have this note already.
             if act in (*study_notes.WITHDRAWALS, study_notes.Act.BATCH, study_notes.Act.OPT_OUT):

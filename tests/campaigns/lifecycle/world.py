@@ -245,6 +245,7 @@ class World:
             if clinic.service.restored_home.is_waiting():  # nobody waits for absent clinics
                 await clinic.api("/v1/health/acknowledge", {})
                 await self.simulation.jump(*RECONNECT_S, *SETTLE_S)
+            await self._accept_returned(clinic)
         self.model.now_s = self.simulation.now_s
         for clinic in self.members.values():
             await self.look(clinic)
@@ -256,6 +257,21 @@ class World:
             await self.settle()
         self._tell()
         self._is_settled = True
+
+    async def _accept_returned(self, clinic: Clinic) -> None:
+        """An erased study that was sent again reaches nobody, until staff accept it here."""
+        for uid in sorted(clinic.service.context.archive.returned()):
+            study = next(each.study for each in self.patients if study_uid(each.study) == uid)
+            ways = {"export": await clinic.exported(study)}
+            ways["search"] = {each for each, _ in await clinic.find("local") if each.study == study}
+            for other in set(self.members.values()) - {clinic}:
+                for way, images in (await clinic.leaving(study, other)).items():
+                    ways[f"{way} to {other}"] = images
+            for way, images in ways.items():
+                what = f"{clinic} lets the returned {sorted(images)} out by {way}"
+                self.require(Rule.ERASED_STAYS_IN, not images, what)
+            await clinic.command("erase", uid, "--keep")
+            await self.simulation.jump(*SETTLE_S)
 
     async def check_forgotten(self, clinic: Clinic) -> None:
         """Until its wait is acknowledged, a restored clinic obeys what another clinic knows.

@@ -11,6 +11,7 @@ from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.mesh.protocol.codec import pack
 from meshpacs.mesh.signed_notes.study_notes import (
     KEEPS_HIDDEN,
+    MAX_NOTE_BYTES,
     STOPPABLE_S,
     Act,
     Erasure,
@@ -22,6 +23,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
     notes_key,
     read_note,
     seal,
+    stop_scopes,
     stored_note,
     study_digest,
     unseal,
@@ -59,9 +61,9 @@ def note(by: bytes, act: str, about: Digest = STUDY, at_s: int = NOW, **more) ->
     )
 
 
-def founder_note(act: str, about: Digest, at_s: int = NOW) -> SignedNote:
+def founder_note(act: str, about: Digest, at_s: int = NOW, **more) -> SignedNote:
     return write_note(
-        StudyNote(FOUNDER.public, act, about, at_s),
+        StudyNote(FOUNDER.public, act, about, at_s, **more),
         lambda context, body: FOUNDER.sign(context, MESH, body),
         by_founder=True,
     )
@@ -179,6 +181,39 @@ def test_an_erasure_beyond_the_limit_waits_for_a_founder():
     assert state_of(ERASE, forged, over=True) is ErasureState.WAITING
     approval = founder_note(Act.APPROVE, ERASE.digest)
     assert state_of(ERASE, approval, over=True) is ErasureState.APPLIES
+
+
+def test_an_erasure_hides_while_it_waits():
+    notes = StudyNotes()
+    notes.add(ERASE, over=True)
+    assert notes.erasures(STUDY) == (ERASE,)
+
+
+@pytest.mark.parametrize("count", [0, 140, 141, 500])
+def test_a_founder_stops_all_erasures_of_a_member_except_the_spared_whatever_their_times(count):
+    spared = [note(NORTH, Act.ERASE, number=n) for n in range(count)]
+    stolen = [note(NORTH, Act.ERASE, at_s=at_s) for at_s in range(1, 2**32, 2**24)]
+    others = note(SOUTH, Act.ERASE), note(NORTH, Act.RESTRICT), note(NORTH, Act.HOLD)
+    notes = StudyNotes()
+    for scope in stop_scopes(each.digest for each in spared):
+        stop = founder_note(Act.STOP_ALL, Digest(NORTH), sealed=scope)
+        assert len(stop.packed) <= MAX_NOTE_BYTES
+        notes.add(stop)
+        assert not any(map(notes.ends, (*spared, *others)))
+    assert all(map(notes.ends, stolen))
+
+
+def test_only_a_founder_stops_a_member_and_allows_its_later_erasures():
+    (scope,) = stop_scopes(())
+    notes = StudyNotes()
+    notes.add(note(SOUTH, Act.STOP_ALL, Digest(NORTH), sealed=scope))
+    assert (notes.hides(ERASE), notes.stops(NORTH)) == (True, ())
+    notes.add(stop := founder_note(Act.STOP_ALL, Digest(NORTH), sealed=scope))
+    notes.add(note(NORTH, Act.END, stop.digest))
+    later = note(NORTH, Act.ERASE, at_s=NOW + STOPPABLE_S)
+    assert (notes.hides(later), notes.stops(NORTH)) == (False, (stop,))
+    notes.add(founder_note(Act.END, stop.digest))
+    assert (notes.hides(ERASE), notes.hides(later), notes.stops(NORTH)) == (False, True, ())
 
 
 @pytest.mark.parametrize(

@@ -1,16 +1,20 @@
-"""An erased study that is sent again is reported with its sender, until a user decides."""
+"""An erased study that is sent again is withheld and reported, until a user decides."""
 
 import shutil
+from typing import get_args
 
 import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health
 from meshpacs.mesh.signed_notes.study_notes import StudyNotes
+from meshpacs.node.outgoing import gate
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import CT, EXPLICIT, dataset, instance
 from tests.node.backup.backed_up_nodes import lose_and_restore, save
 from tests.node.backup.test_backup import replace_archive_disk
+from tests.node.readers.practices import listed
+from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.page.browser import Browser
@@ -58,16 +62,53 @@ async def test_the_finding_survives_a_restart_and_ends_with_a_decision(tmp_path,
             await getattr(erasures, end)(STUDY)
         assert await reported(node) == []
         assert len(node.context.archive.study_entries(STUDY)) == (0 if end == "erase" else 2)
+        assert bool(await listed(node)) == (end != "erase")
 
 
-@pytest.mark.parametrize(
-    ("reason", "level"), [("wrong-patient", Health.FINE), ("requested", Health.DEGRADED)]
-)
-async def test_a_changed_version_is_a_note_if_a_correction_is_expected(tmp_path, reason, level):
+@pytest.mark.parametrize("reason", ["wrong-patient", "other", "requested"])
+async def test_a_changed_version_shows_unless_the_patient_has_asked(tmp_path, reason):
     async with local_mesh(tmp_path) as mesh:
         node = await after_erasure(mesh, reason)
         await send(node, "CT1", 1, name="Roe^Mary")
-        assert await reported(node) == [(level, "CT1")]
+        is_withheld = reason == "requested"
+        assert bool(await listed(node)) != is_withheld
+        assert await reported(node) == [(Health.DEGRADED, "CT1")] * is_withheld
+
+
+async def test_nobody_gets_returned_images_until_they_are_accepted(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder(**COPYING)
+        sued = await mesh.member("Sued", nord, **COPYING)
+        service, other = nord.service, sued.service.node
+        await send(nord, "CT1", 1, 2)
+        await service.erasures.erase(STUDY, "wrong-patient", confirmed=True)
+        await send(nord, "ROUTER", 1, 2)
+        recipients = (
+            gate.LocalUser(), gate.OtherMember(other), gate.OtherMember(other, upkeep=True),
+            gate.CopyHolder(other), gate.LinkVisitor(), gate.CollectionReader(),
+        )  # fmt: skip
+        assert set(map(type, recipients)) == set(get_args(gate.Recipient))
+        for recipient in recipients:
+            with pytest.raises(gate.Withheld):
+                await service.gate.open(recipient, STUDY, None, or_part=True)
+        assert not await listed(nord)
+        assert not await listed(sued)
+        assert not service.access.own_part(service.node, STUDY)  # for the archive's export
+        assert STUDY in service.recipients.kept_inside()
+        await service.copies.overview()
+        user = Browser(service, tmp_path / "web", UserRole.ADMINISTRATOR)
+        await user.sign_in()
+        await service.health.report()
+        assert b"ROUTER has sent 1 study again" in (await user.get("/todo")).body
+        page = (await user.get(f"/privacy/study/{STUDY}")).body
+        assert b"Keep the study" in page
+        assert b"/erase" in page
+        (patient,) = (await service.erasures.erase(STUDY, "other")).patients
+        assert patient.name == "Doe^Jane"
+
+        await service.erasures.keep(STUDY)
+        assert await listed(sued)
+        await until(lambda: len(sued.context.archive.study_entries(STUDY)) == 2)
 
 
 async def test_a_study_that_is_kept_on_the_page_is_reported_only_for_erased_images(tmp_path):

@@ -74,6 +74,7 @@ async def test_a_corrected_study_can_be_stored_and_fetched_again(tmp_path):
         await until(lambda: not held(sued))
         corrected = {"0": instance(0), "1": instance(1, variant=1)}
         await nord.take_in(tmp_path / "corrected", corrected)
+        await nord.service.erasures.keep(STUDY)  # one image is unchanged
         back = await sued.fetch(STUDY)
         assert (back.instances, back.missing_total, back.conflicts) == (2, 0, 0)
         for node in (nord, sued):
@@ -267,13 +268,13 @@ async def test_too_many_erasures_wait_until_a_founder_approves_them(tmp_path, mo
         first = await sued.service.erasures.erase("1.2.826.0.1.8", "test", confirmed=True)
         second = await erase(sued)
         assert (first.waiting, second.waiting, second.erased) == (False, True, False)
-        assert held(sued) == 3
+        await pass_a_week(sued, monkeypatch)
+        assert (held(sued), len(sued.context.archive.hidden.names())) == (0, 1)
         with pytest.raises(LocalFault, match="founder's key"):
             await sued.service.erasures.approve(STUDY)
         await until(lambda: len(nord.service.erasures._store.table.notes.all(Act.ERASE)) == 2)
         (approved,) = await nord.service.erasures.approve(STUDY)
         assert approved.state == "applies"
-        await until(lambda: not held(sued))
         await nord.take_in(tmp_path / "own", {"1": study(1), "2": study(2)})
         for uid in ("1.2.826.0.1.1", "1.2.826.0.1.2"):  # a founder approves its own at once
             assert (await nord.service.erasures.erase(uid, "test", confirmed=True)).erased

@@ -70,7 +70,7 @@ class Filing(Component):
             has_images = not reason or any(entry.modality not in NO_IMAGES for entry in left)
             now = StudyNow((), reason, has_images, {entry.sop_uid for entry in left})
             await self.follow(uid, study, now)
-            if study is None:
+            if study is None and not resolver.is_only_hidden(uid):
                 await self.outbox.forget(uid)
         await self._resume_decided()
 

@@ -317,6 +317,8 @@ class Results(Component):
         try:
             opened = await self._gate.open(LocalUser(), uid, None, or_part=True)
         except Withheld:
+            if uid in self._context.archive.returned():
+                raise ResultRefused("The study was erased, and sent again.") from None
             raise ResultRefused("The study's owner does not let this clinic read it.") from None
         if opened.part is not None:
             reports = _among(reports, opened.part, row.report_uid)

@@ -70,7 +70,7 @@ class PrivacyViews(Views):
             erasures=[
                 erasure
                 for erasure in sorted(
-                    erasures, key=lambda row: row.returned is None or row.returned.kept
+                    erasures, key=lambda row: not (row.returned and row.returned.withheld)
                 )
                 if not erasure.kept_by or erasure.state == "waiting"
             ],

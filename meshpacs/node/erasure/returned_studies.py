@@ -1,0 +1,90 @@
+"""`ReturnedStudies`: the erased studies that were received again, and which of them are withheld.
+
+A workstation or router may just have sent the old images back. Such a study is stored, but nobody
+gets it until an administrator accepts it. A corrected one shows, unless its patient had asked for
+the erasure.
+"""
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from meshpacs.archive.index.returned_instances import Returned
+from meshpacs.common.ids import SECOND
+from meshpacs.common.phrases import phrase
+from meshpacs.common.structs import Component
+from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, SignedNote, parts_of
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.reasons import EraseReason
+from meshpacs.node.erasure.views import ReturnedView
+from meshpacs.node.signed_notes.store import NoteStore
+
+
+class ReturnedStudy(NamedTuple):
+    study_uid: str
+    erasure: SignedNote
+    """The study's latest erasure."""
+    view: ReturnedView
+
+
+class ReturnedStudies(Component):
+    """Any thread may call the methods."""
+
+    _context: NodeContext
+    _store: NoteStore
+
+    def __post_init__(self) -> None:
+        self._last: tuple[object, frozenset[str]] = None, frozenset()
+        """The last result of `withheld`, after the values that it was derived from."""
+        self._ever_withheld: set[str] = set()
+
+    def all(self) -> Iterator[ReturnedStudy]:
+        for uid, groups in self._context.archive.hidden.returned().items():
+            erasures = [
+                signed
+                for signed in self._store.table.notes.erasures(self._store.digest(uid))
+                if signed.note.act in ERASURES and not parts_of(signed.note)
+            ]
+            if not erasures:
+                continue
+            last = max(erasures, key=lambda signed: signed.note.at_s)
+            # This node's own erasure has removed all earlier records, whatever the clock says.
+            is_own = last.note.act == Act.ERASE and last.note.by == self._context.node
+            erased_us = last.note.at_s * SECOND
+            if later := [group for group in groups if is_own or group.last_us >= erased_us]:
+                is_requested = last.note.reason == EraseReason.REQUESTED
+                yield ReturnedStudy(uid, last, _view(later, is_requested=is_requested))
+
+    def withheld(self) -> frozenset[str]:
+        """The studies that nobody gets. It is never out of date, so no image shows for a moment."""
+        table = self._store.table
+        if not table.count((*ERASURES, Act.BATCH)):
+            return frozenset()
+        sources = table.revision, self._context.archive.hidden.returned()
+        known, found = self._last
+        if sources != known:
+            found = frozenset(study.study_uid for study in self.all() if study.view.withheld)
+            self._last = sources, found
+            self._ever_withheld.update(found)
+        return found
+
+    def announce_released(self) -> None:
+        """Have the studies that are no longer withheld copied and forwarded. For worker threads."""
+        if released := self._ever_withheld - self.withheld():
+            self._context.archive.note_changed(released)
+            self._ever_withheld -= released
+
+
+def _view(groups: Collection[Returned], *, is_requested: bool) -> ReturnedView:
+    """Once a study is kept, new series may join it. Only an erased instance is withheld again."""
+    undecided = [group for group in groups if not group.is_kept]
+    has_erased = any(group.is_unchanged or group.is_uncompared for group in undecided)
+    is_kept = len(undecided) < len(groups) and not has_erased
+    return ReturnedView(
+        instances=sum(group.instances for group in groups),
+        unchanged=sum(group.instances for group in groups if group.is_unchanged),
+        senders=tuple(sorted({group.sender or phrase("an unknown sender") for group in groups})),
+        at_us=max(group.last_us for group in groups),
+        kept=is_kept,
+        uncompared=sum(group.instances for group in groups if group.is_uncompared),
+        withheld=has_erased or (is_requested and not is_kept),
+    )
