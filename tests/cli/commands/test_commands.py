@@ -691,6 +691,7 @@ def test_erase_asks_only_for_the_argument_that_is_missing(node: Served) -> None:
     assert "Add --reason" in str(node.run("erase", "1.2.3").exception)
     assert "Give a Study Instance UID" in str(node.run("erase", "--stop").exception)
     assert "only one of" in str(node.run("erase", "1.2.3", "--stop", "--keep").exception)
+    assert "take no study" in str(node.run("erase", "1.2.3", "--stop-all", "South").exception)
     assert not node.mesh.asked
 
 
