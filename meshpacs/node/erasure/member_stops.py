@@ -3,11 +3,11 @@
 import trio
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import Digest, NodeId
+from meshpacs.common.ids import HOUR_S, Digest, NodeId
 from meshpacs.common.members import STOP_ALL_RELEASE, is_outdated
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.structs import Component
-from meshpacs.common.workers import logged
+from meshpacs.common.workers import Worker
 from meshpacs.mesh.signed_notes.batches import keys_of
 from meshpacs.mesh.signed_notes.study_notes import (
     ERASURES,
@@ -40,8 +40,11 @@ class MemberStops(Component):
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
-        self._signing = trio.Lock()
-        self._exchange.on_new((*ERASURES, Act.BATCH), self._tell_older_releases)
+        self.worker = Worker("member_stops", self._tell_older_releases, HOUR_S)
+        self._exchange.on_new((*ERASURES, Act.BATCH), self._wake)
+
+    async def _wake(self) -> None:
+        self.worker.wake()
 
     def check_may_erase(self) -> None:
         """Raise `LocalFault` if an erasure of this node would be stopped at once."""
@@ -62,12 +65,10 @@ class MemberStops(Component):
         """
         member = self._member(who)
         store = self._store
-        async with self._signing:
-            spared, studies = await trio.to_thread.run_sync(self._sort_erasures, member)
-            for scope in stop_scopes(spared):
-                await store.write(Act.STOP_ALL, Digest(member), sealed=scope, as_founder=True)
-        self._exchange.contact()
-        await self._tell_older_releases()
+        spared, studies = await trio.to_thread.run_sync(self._sort_erasures, member)
+        for scope in stop_scopes(spared):
+            await store.write(Act.STOP_ALL, Digest(member), sealed=scope, as_founder=True)
+        self.worker.wake()
         return await self._decided(member, studies, "stopped all erasures of")
 
     async def allow(self, who: str) -> MemberStop:
@@ -81,7 +82,9 @@ class MemberStops(Component):
         """A present or former member."""
         context = self._context
         check_founder(context)
-        return find_node(context, who, context.chosen_names(), phrase("member"), "")
+        return find_node(
+            context, who, context.chosen_names(), phrase("present or former member"), ""
+        )
 
     async def _decided(self, member: NodeId, studies: int, how: str) -> MemberStop:
         name = self._context.name_of(member)
@@ -133,9 +136,9 @@ class MemberStops(Component):
                 if {end.note.act for end in notes.ends(erasure)} == {Act.STOP_ALL}
             ]
 
-        async with self._signing:
-            if erasures := await trio.to_thread.run_sync(untold):
-                with logged("erasures_not_stopped"):
-                    for erasure in erasures:
-                        await self._store.write(Act.END, erasure.digest, as_founder=True)
+        if erasures := await trio.to_thread.run_sync(untold):
+            try:
+                for erasure in erasures:
+                    await self._store.write(Act.END, erasure.digest, as_founder=True)
+            finally:
                 self._exchange.contact()

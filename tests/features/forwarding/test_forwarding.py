@@ -190,9 +190,8 @@ async def test_an_erased_study_that_returns_goes_only_if_it_is_kept(started, scp
         await erase(north.node)
         await north.store(instance(1), title="ARCHIVE")
         await north.rules.retry("ward", STUDY)
-        assert await north.rest() == {"held": 1}
-        north.node.context.archive.hidden.keep_returned(STUDY)
-        await north.rules.retry("ward")
+        assert await north.rest() == {"withheld": 1}
+        await north.service.erasures.keep(STUDY)
         assert (await north.rest(), len(scp.got)) == ({"sent": 1}, 2)
         await erase(north.node)
         await north.rest()

@@ -78,7 +78,7 @@ async def test_the_owners_decisions_reach_the_report(three, tmp_path):
     await until(lambda: not has_report(sued))
     assert await sued.service.reports.store.drafts()
     await west.erasures.erase(STUDY, "requested", confirmed=True)
-    await until(lambda: sued.service.note_exchange.store.erased(STUDY, west.node))
+    await until(lambda: sued.service.note_exchange.store.erased(STUDY, west.node, restricted=False))
     assert await sued.service.decisions.settled()
     assert not await sued.service.reports.store.drafts()
 

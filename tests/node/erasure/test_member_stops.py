@@ -149,5 +149,5 @@ async def test_older_releases_get_an_end_of_each_stopped_erasure(tmp_path, monke
         await hand_in(nord, [before])
         await nord.service.erasures.member_stops.stop_all("Sued")
         await hand_in(nord, [after])
-        ends = store_of(nord).table.notes.all(Act.END)
-        assert [end.note.about for end in ends] == [before.digest, after.digest]
+        about = store_of(nord).table.notes.about
+        await until(lambda: all(about(each.digest, Act.END) for each in (before, after)))
