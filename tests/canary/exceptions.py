@@ -9,6 +9,12 @@ MAY_STAY = {
         "merged * file archive/hidden",
         "restricted * file archive/hidden",
     ),
+    "Another clinic's erasure hides texts for a week, as a thief may have signed it.": (
+        "erased South text file reports.sqlite",
+        "erased South text file questions.sqlite",
+        "merged South text file reports.sqlite",
+        "merged South text file questions.sqlite",
+    ),
     "A study's correction is deleted with its hidden images, since the erasure can be stopped.": (
         "merged * name file archive/index.sqlite",
         "merged * id file archive/index.sqlite",

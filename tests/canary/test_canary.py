@@ -227,7 +227,12 @@ class Canary:
         self._replace_each(restore)
 
     def after_a_snapshot(self):
-        self._replace_each(lambda clinic: clinic.put_back("snapshot"))
+        def roll_back(clinic):
+            clinic.put_back("snapshot")
+            # As the guide says. Otherwise its erasures could be a thief's, and take a week.
+            (clinic.home / "restored-heard.json").touch()
+
+        self._replace_each(roll_back)
         for clinic in self.clinics:
             if "set back" not in str(clinic.get("/v1/health")):
                 self.faults[f"{clinic.name} does not report the snapshot"] = []

@@ -103,8 +103,8 @@ def erase(
     studies or one. For --stop and --approve, STUDY_UID can also be an id from this list, or
     `expired` for all erasures with that reason.
 
-    If erased images are sent again, nobody sees the study until you accept it with --keep. After
-    --reason requested, that also holds for a corrected study.
+    If erased images are sent again, nobody sees the study until you accept it with --keep. If the
+    patient had requested the erasure, that also holds for a corrected study.
 
     If a clinic's key is stolen, --stop-all stops its erasures of the last seven days, those that
     wait for an approval, and all further ones.

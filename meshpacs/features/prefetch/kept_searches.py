@@ -295,6 +295,7 @@ class KeptSearches(Component):
         rows = []
         for key, plan in self._plans.items():
             if subject := subject_of(plan.search):
+                subject = subject._replace(is_transient=True)
                 found = (subject._replace(study_uid=uid) for uid in plan.search.found)
                 rows += [(key, item) for item in (subject, *found)]
         ended = set(await resolver.resolve(rows))

@@ -52,6 +52,8 @@ class Subject(NamedTuple):
     """Whether the patient's data passed a check. If not, the Patient ID or the name is enough."""
     is_waiting: bool = False
     """Whether the row waits for staff or a message. It outlasts a last study that was misfiled."""
+    is_transient: bool = False
+    """Whether the row is no loss if an erasure is stopped. It goes once its study is hidden."""
 
 
 class Outcome(Enum):
@@ -164,10 +166,10 @@ class Resolver(Component):
         notes = self._store.table.notes.erasures(self._store.digest(study_uid))
         return [signed for signed in notes if signed.note.act in ERASURES]
 
-    def _erasures(self, study_uid: str) -> list[StudyNote]:
+    def _erasures(self, study_uid: str, *, or_hidden: bool = False) -> list[StudyNote]:
         """The erasures of a study that its records follow."""
-        is_hidden = self.is_only_hidden(study_uid)
-        return [] if is_hidden else [signed.note for signed in self._in_force(study_uid)]
+        counts = or_hidden or not self.is_only_hidden(study_uid)
+        return [signed.note for signed in self._in_force(study_uid)] if counts else []
 
     def _was_misfiled(self, study_uid: str) -> bool:
         """Whether the last erasure of an erased study says that it was not its patient's."""
@@ -181,7 +183,9 @@ class Resolver(Component):
         ):
             return Outcome.ERASED
         is_decided = subject.study_uid and self._is_decided(subject.study_uid)
-        if is_decided and subject.made_s < self._erased_s(subject.study_uid):
+        if is_decided and subject.made_s < self._erased_s(
+            subject.study_uid, or_hidden=subject.is_transient
+        ):
             return Outcome.ERASED
         is_wrong = (subject.study_uid, subject.patient.number) in self._wrong_entries
         return (
@@ -217,10 +221,10 @@ class Resolver(Component):
             if subject.day < time.strftime("%Y%m%d", time.localtime(note.at_s))
         ]
 
-    def _erased_s(self, study_uid: str) -> int:
+    def _erased_s(self, study_uid: str, *, or_hidden: bool = False) -> int:
         """When the last part of a study was erased; 0 if an owner still has one."""
         ownership = self._ownership
-        notes = self._erasures(study_uid)
+        notes = self._erasures(study_uid, or_hidden=or_hidden)
         if not notes or ownership.origins(study_uid):
             return 0
         others = ownership.restricting(study_uid)

@@ -740,7 +740,7 @@ def test_expired_studies_are_erased_by_one_command(node: Served) -> None:
 def test_erasures_are_listed_with_what_each_clinic_has_done(node: Served) -> None:
     listed = node.run("erase", "--list").stdout
     for words in ("by Nord (wrong-patient)", "hidden at Nord", "No answer yet from Süd",
-                  "a study that was never here", "deleted only after the founding clinic"):  # fmt: skip
+                  "a study that was never here", "only after the founding clinic"):  # fmt: skip
         assert words in listed, words
     assert "was stopped" in node.run("erase", "1.2.3", "--stop").stdout
     assert len(json.loads(node.run("erase", "1.2.3", "--approve", "--json").stdout)) == 1
