@@ -76,6 +76,15 @@ MAY_STAY = {
     ),
 }
 
+MAY_STAY_AFTER_SNAPSHOT = {
+    "An own erasure that a member returns hides texts for a week, as a thief may have signed it.": (
+        "erased North * file reports.sqlite",
+        "erased North * file questions.sqlite",
+        "merged North * file reports.sqlite",
+        "merged North * file questions.sqlite",
+    ),
+}
+
 NOT_PLANTED = {
     "It only leads to the viewer, and needs a request that has not been answered yet.": (
         "GET /display/{name}",

@@ -19,7 +19,7 @@ from testbed.nodes import Broken
 from tests.canary import places
 from tests.canary.clinics import PASSWORD, Clinic, two_clinics, unpack_release, wait_until
 from tests.canary.destinations import Destinations
-from tests.canary.exceptions import MAY_STAY, NOT_PLANTED
+from tests.canary.exceptions import MAY_STAY, MAY_STAY_AFTER_SNAPSHOT, NOT_PLANTED
 from tests.canary.patients import (
     BLOCKED,
     CONTROL,
@@ -59,6 +59,7 @@ class Canary:
     def __init__(self, north, south, receiver, destinations=None):
         self.north, self.south, self.receiver = north, south, receiver
         self.clinics = north, south
+        self.may_stay = MAY_STAY
         self.destinations = destinations
         if destinations:
             destinations.add_rules(north, lambda: receiver.is_on)
@@ -156,7 +157,7 @@ class Canary:
             for patient in FORBIDDEN[clinic.name]
             for kind, mark in patient.marks.items()
             if mark.lower().encode() in data.lower()
-            if not is_listed(text := f"{patient.fate} {clinic.name} {kind} {place}", MAY_STAY)
+            if not is_listed(text := f"{patient.fate} {clinic.name} {kind} {place}", self.may_stay)
         }
 
     def shown(self, clinic):
@@ -227,12 +228,8 @@ class Canary:
         self._replace_each(restore)
 
     def after_a_snapshot(self):
-        def roll_back(clinic):
-            clinic.put_back("snapshot")
-            # As the guide says. Otherwise its erasures could be a thief's, and take a week.
-            (clinic.home / "restored-heard.json").touch()
-
-        self._replace_each(roll_back)
+        self.may_stay = MAY_STAY | MAY_STAY_AFTER_SNAPSHOT
+        self._replace_each(lambda clinic: clinic.put_back("snapshot"))
         for clinic in self.clinics:
             if "set back" not in str(clinic.get("/v1/health")):
                 self.faults[f"{clinic.name} does not report the snapshot"] = []

@@ -160,7 +160,7 @@ class Resolver(Component):
         """
         erasures = self._in_force(study_uid)
         own = [signed for signed in erasures if self._ownership.is_ours(origin_of(signed.note))]
-        return not all(map(self._store.is_final, own or erasures))
+        return not all(map(self._store.removes_orders, own or erasures))
 
     def _in_force(self, study_uid: str) -> list[SignedNote]:
         notes = self._store.table.notes.erasures(self._store.digest(study_uid))

@@ -58,6 +58,9 @@ class NoteStore(SqliteStore):
         """Erasures, restrictions and opt-outs that this node has signed since its start."""
         self.heard_s = 0
         """The time up to which this node has certainly heard of all stops of erasures."""
+        self.opened_s = self.now_s
+        self.missed_own: set[Digest] = set()
+        """Own notes from before `opened_s` that the first comparison has returned."""
         self._secret = identity.identity.secret_key(study_keys.SECRET_PURPOSE)
         stored = self._query("SELECT secret FROM key_secrets", ())
         self._secrets: frozenset[bytes] = frozenset(secret for (secret,) in stored)
@@ -150,6 +153,16 @@ class NoteStore(SqliteStore):
             return None
         only = self.is_final if final else None
         return notes.erased(self.digest(study_uid), origin, restricted=restricted, only=only)
+
+    def removes_orders(self, erasure: study_notes.SignedNote) -> bool:
+        """Whether an erasure removes the records that cannot be hidden. For any thread.
+
+        A snapshot would otherwise list an erased patient's orders for a week. It cannot be told
+        from a theft while the node was off, which therefore costs orders, but no texts.
+        """
+        applies = self.table.notes.state(erasure) is study_notes.ErasureState.APPLIES
+        digest = erasure.batch.digest if erasure.batch else erasure.digest
+        return (applies and digest in self.missed_own) or self.is_final(erasure)
 
     def is_final(self, withdrawal: study_notes.SignedNote) -> bool:
         """See `erasure_steps.is_final`. A restriction never only hides. For any thread."""
