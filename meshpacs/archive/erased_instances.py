@@ -25,7 +25,13 @@ from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.reader import is_uploaded
-from meshpacs.archive.index.returned_instances import Returned, recover_returned, returned_studies
+from meshpacs.archive.index.returned_instances import (
+    Returned,
+    note_erased_names,
+    recover_returned,
+    returned_studies,
+    superseded,
+)
 from meshpacs.archive.index.writer import add_row, choose_study_attributes, forget_removed_values
 from meshpacs.archive.versions.comparison import senders
 from meshpacs.archive.writers.instance_writer import InstanceWriter
@@ -192,6 +198,11 @@ class ErasedInstances:
             self._returned = included, found
         return found
 
+    def superseded(self, study_uid: str) -> set[tuple[str, Digest]]:
+        """The returned instances that keep their corrected versions inactive. For any thread."""
+        with self._storage.index.reading() as con:
+            return set(superseded(con, study_uid))
+
     def keep_returned(self, study_uid: str) -> None:
         """Record a user's decision that the returned instances of a study stay."""
         update = "UPDATE returned_instances SET is_kept = 1 WHERE study_uid = ?"
@@ -226,6 +237,8 @@ class ErasedInstances:
                 self._keep(row.name, folder / f"{prefix}{row.name.file}")
 
         def remove(tx: IndexTransaction) -> None:
+            syntaxes = ((row.sop_uid, row.identity.transfer_syntax) for row in rows)
+            note_erased_names(tx.con, study_uid, syntaxes)
             for row in rows:
                 tx.con.execute(
                     f"DELETE FROM {row.table}s WHERE {row.table} = ? AND content = ?",  # noqa: S608

@@ -31,7 +31,7 @@ from meshpacs.archive.index.instance_header import TAGS, Header, pack, unpack
 from meshpacs.archive.index.instance_patients import patients_in_row
 from meshpacs.archive.index.program_results import mark_received
 from meshpacs.archive.index.report_needs import end_mark_for, need_after_import, save_need
-from meshpacs.archive.index.returned_instances import HAS_RETURNED, note_returned
+from meshpacs.archive.index.returned_instances import HAS_ERASED_NAMES, HAS_RETURNED, note_returned
 from meshpacs.archive.index.sort_keys import write_sort_keys
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.common.clock import wall_us
@@ -201,7 +201,7 @@ def has_size(path: Path, size: int) -> bool:
 
 _KNOWN = (
     f"SELECT content, EXISTS (SELECT 1 FROM losses WHERE sop_uid = :sop_uid), {HAS_RETURNED},"  # noqa: S608
-    " EXISTS (SELECT 1 FROM corrections WHERE study_uid = :study_uid)"
+    f" {HAS_ERASED_NAMES}, EXISTS (SELECT 1 FROM corrections WHERE study_uid = :study_uid)"
     " OR EXISTS (SELECT 1 FROM own_patients WHERE study_uid = :study_uid),"
     " EXISTS (SELECT 1 FROM report_needs WHERE study_uid = :study_uid"
     "  AND (NOT is_due OR mark NOT NULL)),"
@@ -227,11 +227,11 @@ def add_row(
     if own and header.sop_class == KEY_OBJECT_SELECTION:
         row = header.sop_uid, header.study_uid, came_from
         tx.con.execute("INSERT OR IGNORE INTO key_objects VALUES (?, ?, ?)", row)
-    held, lost, has_returned, has_correction, has_need, has_documents = tx.con.execute(
+    held, lost, has_returned, has_names, has_correction, has_need, has_documents = tx.con.execute(
         _KNOWN, {"sop_uid": header.sop_uid, "study_uid": header.study_uid, "content": content}
     ).fetchone()
-    if own and has_returned and held in (None, content):
-        note_returned(tx.con, header, content, came_from)
+    if own and ((has_returned and held == content) or ((has_returned or has_names) and not held)):
+        note_returned(tx.con, header, content, came_from, has_returned=has_returned)
     if held is None:
         is_repair = False
         if lost and not own:  # a fetched copy restores a lost own instance

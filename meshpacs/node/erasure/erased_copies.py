@@ -132,6 +132,8 @@ class ErasedCopies(Component):
                 self._note_own_erasure(uid)
             return any(map(self._shows_unlisted, erased))
 
+        if self._returned.may_withhold:
+            await self._hide_superseded()
         if not study_uids or not self._store.table.count((*WITHDRAWALS, Act.BATCH)):
             return
         has_parts = any(map(self._has_erased_parts, study_uids))
@@ -139,6 +141,25 @@ class ErasedCopies(Component):
             await self.apply()
         elif any(self._patients_wishes(digest(uid)) for uid in study_uids):
             self.apply_soon()  # a receipt must report own instances
+
+    async def _hide_superseded(self) -> None:
+        """Let corrected instances take the place of erased ones that have returned before them."""
+        hidden = self._context.archive.hidden
+
+        def find() -> dict[str, set[tuple[str, Digest]]]:
+            return {
+                uid: old for uid in self._returned.withheld() if (old := hidden.superseded(uid))
+            }
+
+        def hide(study_uid: str, old: set[tuple[str, Digest]]) -> None:
+            name = self._store.digest(study_uid).hex()
+            hidden.hide(study_uid, name, lambda sop_uid, root: (sop_uid, root) in old)
+
+        for study_uid, old in (await self._context.executor.read(find)).items():
+            async with self._applying:
+                await self._context.executor.write(hide, study_uid, old)
+            self._context.revision.advance()
+            self.apply_soon()
 
     async def _wait_hidden(self, study_uid: str) -> None:
         if self._changes.are_pending and self._has_erased_parts(study_uid):

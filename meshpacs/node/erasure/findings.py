@@ -59,6 +59,12 @@ def erasure_findings(view: ErasureView, day: str) -> Iterator[str]:
         )
         if returned.kept:
             yield phrase("This clinic has decided to keep it.")
+        elif returned.withheld and view.instances:
+            yield phrase(
+                "Nobody sees the study. Erase only these images again, or accept them with "
+                "`meshpacs erase {uid} --keep`.",
+                uid=view.study_uid,
+            )
         elif returned.withheld:
             yield phrase(
                 "Nobody sees the study. Erase it again, or accept it with `meshpacs erase {uid} "

@@ -2,13 +2,13 @@
 
 A workstation or router may just have sent the old images back. Such a study is stored, but nobody
 gets it until an administrator accepts it. A corrected one shows, unless its patient had asked for
-the erasure.
+the erasure. Images count as corrected if their UID or their patient is new.
 """
 
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from meshpacs.archive.index.returned_instances import Returned
+from meshpacs.archive.index.returned_instances import Likeness, Returned
 from meshpacs.common.ids import SECOND
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component
@@ -37,22 +37,33 @@ class ReturnedStudies(Component):
         """The last result of `withheld`, after the values that it was derived from."""
         self._ever_withheld: set[str] = set()
 
+    @property
+    def may_withhold(self) -> bool:
+        """Whether a study was withheld when that was last asked. It reads nothing."""
+        return bool(self._last[1])
+
     def all(self) -> Iterator[ReturnedStudy]:
         for uid, groups in self._context.archive.hidden.returned().items():
-            erasures = [
-                signed
-                for signed in self._store.table.notes.erasures(self._store.digest(uid))
-                if signed.note.act in ERASURES and not parts_of(signed.note)
-            ]
+            notes = self._store.table.notes.erasures(self._store.digest(uid))
+            erasures = [signed for signed in notes if signed.note.act in ERASURES]
+            whole = [signed for signed in erasures if not parts_of(signed.note)]
             if not erasures:
                 continue
-            last = max(erasures, key=lambda signed: signed.note.at_s)
-            # This node's own erasure has removed all earlier records, whatever the clock says.
-            is_own = last.note.act == Act.ERASE and last.note.by == self._context.node
-            erased_us = last.note.at_s * SECOND
-            if later := [group for group in groups if is_own or group.last_us >= erased_us]:
+            last = max(whole or erasures, key=lambda signed: signed.note.at_s)
+            unchanged = {Likeness.IDENTICAL, Likeness.TRANSCODED}
+            if last.note.reason != EraseReason.FAULTY:  # else other bytes may be the repair
+                unchanged.add(Likeness.ALTERED)
+            if whole:
+                # This node's own erasure has removed all earlier records, whatever the clock says.
+                is_own = last.note.act == Act.ERASE and last.note.by == self._context.node
+                since_us = 0 if is_own else last.note.at_s * SECOND
+                counted = [group for group in groups if group.last_us >= since_us]
+            else:  # the note itself hides an identical instance again
+                likenesses = unchanged - {Likeness.IDENTICAL}
+                counted = [group for group in groups if group.likeness in likenesses]
+            if counted:
                 is_requested = last.note.reason == EraseReason.REQUESTED
-                yield ReturnedStudy(uid, last, _view(later, is_requested=is_requested))
+                yield ReturnedStudy(uid, last, _view(counted, unchanged, is_requested=is_requested))
 
     def withheld(self) -> frozenset[str]:
         """The studies that nobody gets. It is never out of date, so no image shows for a moment."""
@@ -74,17 +85,19 @@ class ReturnedStudies(Component):
             self._ever_withheld -= released
 
 
-def _view(groups: Collection[Returned], *, is_requested: bool) -> ReturnedView:
+def _view(
+    groups: Collection[Returned], unchanged: set[Likeness], *, is_requested: bool
+) -> ReturnedView:
     """Once a study is kept, new series may join it. Only an erased instance is withheld again."""
     undecided = [group for group in groups if not group.is_kept]
-    has_erased = any(group.is_unchanged or group.is_uncompared for group in undecided)
+    has_erased = any(group.likeness in {*unchanged, Likeness.UNKNOWN} for group in undecided)
     is_kept = len(undecided) < len(groups) and not has_erased
     return ReturnedView(
         instances=sum(group.instances for group in groups),
-        unchanged=sum(group.instances for group in groups if group.is_unchanged),
+        unchanged=sum(group.instances for group in groups if group.likeness in unchanged),
         senders=tuple(sorted({group.sender or phrase("an unknown sender") for group in groups})),
         at_us=max(group.last_us for group in groups),
         kept=is_kept,
-        uncompared=sum(group.instances for group in groups if group.is_uncompared),
+        uncompared=sum(group.instances for group in groups if group.likeness is Likeness.UNKNOWN),
         withheld=has_erased or (is_requested and not is_kept),
     )

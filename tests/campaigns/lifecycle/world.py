@@ -261,7 +261,7 @@ class World:
     async def _accept_returned(self, clinic: Clinic) -> None:
         """An erased study that was sent again reaches nobody, until staff accept it here."""
         for uid in sorted(clinic.service.context.archive.returned()):
-            study = next(each.study for each in self.patients if study_uid(each.study) == uid)
+            study = next(number for number in range(100) if study_uid(number) == uid)
             ways = {"export": await clinic.exported(study)}
             ways["search"] = {each for each, _ in await clinic.find("local") if each.study == study}
             for other in set(self.members.values()) - {clinic}:

@@ -1,12 +1,14 @@
 """An erased study that is sent again is withheld and reported, until a user decides."""
 
 import shutil
+from functools import partial
 from typing import get_args
 
 import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.problems import Health
+from meshpacs.dataset.attributes import PATIENT_NAME
 from meshpacs.mesh.signed_notes.study_notes import StudyNotes
 from meshpacs.node.outgoing import gate
 from meshpacs.web.users import UserRole
@@ -22,12 +24,14 @@ from tests.web.page.browser import Browser
 pytestmark = pytest.mark.expensive
 
 STUDY = "2.1"
+RLE = "1.2.840.10008.1.2.5"
 
 
-async def send(node, title, *numbers, name="Doe^Jane"):
+async def send(node, title, *numbers, name="Doe^Jane", syntax=EXPLICIT, **values):
     for uid in (f"1.{n}" for n in numbers):
-        async with node.service.receive_instance(CT, uid, EXPLICIT, title) as receiver:
-            await receiver.write(memoryview(dataset(uid, STUDY, PatientID="7", PatientName=name)))
+        data = dataset(uid, STUDY, PatientID="7", PatientName=name, **values)
+        async with node.service.receive_instance(CT, uid, syntax, title) as receiver:
+            await receiver.write(memoryview(data))
             await receiver.commit()
 
 
@@ -73,6 +77,66 @@ async def test_a_changed_version_shows_unless_the_patient_has_asked(tmp_path, re
         is_withheld = reason == "requested"
         assert bool(await listed(node)) != is_withheld
         assert await reported(node) == [(Health.DEGRADED, "CT1")] * is_withheld
+
+
+@pytest.mark.parametrize("reason", ["wrong-patient", "faulty"])
+@pytest.mark.parametrize("change", [{"syntax": RLE}, {"StationName": "VIEWER"}])
+async def test_an_image_is_recognised_by_its_uid_and_patient(tmp_path, reason, change):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh, reason)
+        await send(node, "VIEWER", 1, name="DOE^JANE^^", **change)
+        may_be_repaired = reason == "faulty" and "syntax" not in change
+        assert bool(await listed(node)) == may_be_repaired
+
+
+@pytest.mark.parametrize("name", ["Doe^Jane", "Roe^Mary"])
+async def test_an_image_from_before_or_after_a_correction_is_recognised(tmp_path, name):
+    async with local_mesh(tmp_path) as mesh:
+        node = await mesh.founder()
+        await send(node, "CT1", 1)
+        values = {PATIENT_NAME: "Roe^Mary"}
+        await node.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
+        await node.service.erasures.erase(STUDY, "other", confirmed=True)
+        await send(node, "VIEWER", 1, name=name, syntax=RLE)
+        assert not await listed(node)
+
+
+@pytest.mark.parametrize("end", ["erase", "keep"])
+async def test_an_erased_image_in_another_encoding_withholds_its_study(tmp_path, end):
+    async with local_mesh(tmp_path) as mesh:
+        node = await mesh.founder()
+        erasures = node.service.erasures
+        erase = partial(erasures.erase, STUDY, "wrong-patient", instances=["1.2"], confirmed=True)
+        await send(node, "CT1", 1, 2)
+        await erase()
+        await send(node, "CT1", 3)
+        assert await listed(node)
+        await send(node, "VIEWER", 2, StationName="VIEWER")
+        assert (bool(await listed(node)), await reported(node)) == (
+            False,
+            [(Health.DEGRADED, "VIEWER")],
+        )
+        await (erase() if end == "erase" else erasures.keep(STUDY))
+        assert (bool(await listed(node)), await reported(node)) == (True, [])
+        assert len(node.context.archive.study_entries(STUDY)) == (2 if end == "erase" else 3)
+
+
+@pytest.mark.parametrize("senders", [("VIEWER", "CT1"), ("CT1", "VIEWER")])
+async def test_the_corrected_study_shows_whichever_version_returns_first(tmp_path, senders):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        archive = node.context.archive
+        for sender in senders:
+            await send(node, sender, 1, 2, name="Roe^Mary" if sender == "CT1" else "Doe^Jane")
+        await until(lambda: not archive.returned())
+        await node.service.erasures.erased_copies.apply()
+        await until(node.service.decisions.settled)
+        patients = archive.group_by_patient(archive.study_entries(STUDY))
+        assert [(record[PATIENT_NAME], len(some)) for record, some in patients] == [
+            (("Roe^Mary",), 2)
+        ]
+        assert await listed(node)
+        assert await reported(node) == []
 
 
 async def test_nobody_gets_returned_images_until_they_are_accepted(tmp_path):
