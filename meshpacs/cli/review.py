@@ -21,6 +21,7 @@ from meshpacs.cli.output import (
     progress_text,
     warning,
 )
+from meshpacs.cli.typed_options import MODALITY
 from meshpacs.common.errors import LocalFault, Unavailable
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ def decision_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "--allow-faces",
         multiple=True,
         metavar="MODALITY",
+        callback=MODALITY,
         help="Include the series of this modality that may show a face.",
     )(command)
     for name, does in (

@@ -1,5 +1,7 @@
 """Inspects or de-identifies one instance. This runs in a worker process."""
 
+import re
+
 from pydicom.datadict import keyword_for_tag
 
 from meshpacs import __version__
@@ -34,12 +36,13 @@ GRIDS = frozenset({"30", "66.4", "66.7", "481.2"})
 ENHANCED = frozenset({"2.1", "4.1", "130", "30"})
 """Those of `SLICES` and `GRIDS` that must have Burned In Annotation. It stays the device's word."""
 
-HEAD_WORDS = frozenset(
-    """head brain skull face neck headneck orbit sinus jaw wholebody kopf schadel schaedel hirn
-    gehirn hals nnh cct cranium cranial craniofacial cerebral facial maxillofacial mandible dental
-    orbits orbita sinuses pituitary hypophyse neurocranium gesicht gesichtsschadel gesichtsschaedel
-    kiefer ganzkorper ganzkoerper""".split()  # noqa: SIM905
+HEAD = re.compile(
+    r"\b(head|face|neck|jaw|hals|nnh|cct|cmrt|dvt|cbct|tmj|ear|iac|orbit\w*|sinus\w*|stroke)\b"
+    r"|brain|skull|[ck]rani(um|al\b(?! ?[ck]audal)|of)|[cz]erebr|facial|mandib|maxill|dental"
+    r"|pituitar|hypophys|temporal bone|headneck|whole ?body|polytrauma|kopf|sch(a|ae)del|hirn"
+    r"|gesicht|kiefer|felsenbein|ganzk(o|oe)rper"
 )
+"""Folded words, or parts of them, that name a scan of the head."""
 
 VOLUMES = SLICES | {"13.1.1", "13.1.2"}
 """Images from which a face can be rendered. The further two are 3D X-ray images."""
@@ -210,7 +213,7 @@ def _may_show_face(source: Attributes) -> bool:
         return True
     is_rendering = kind.partition(".")[0] == "7" and modality in {"CT", "MR"}
     about = ("BodyPartExamined", "StudyDescription", "SeriesDescription", "ProtocolName")
-    is_head = not HEAD_WORDS.isdisjoint(split_words(" ".join(map(source.text, about))))
+    is_head = bool(HEAD.search(" ".join(split_words(" ".join(map(source.text, about))))))
     return is_head and (kind in VOLUMES or is_rendering)
 
 
