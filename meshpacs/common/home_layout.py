@@ -126,7 +126,7 @@ class HomeLayout:
         "mesh.secret", "the members' shared secret", KEPT, STOPS, NONE, required=True
     )
     mesh_file = HomeFile(
-        "mesh.json", "the mesh's id and name, the home's format, and its first vital settings",
+        "mesh.json", "the mesh's id and name, the home's format, and its vital settings",
         KEPT, STOPS, NONE, required=True,
     )  # fmt: skip
     roster_log = HomeFile("roster.log", "the signed roster", YES, STOPS, NONE, required=True)

@@ -47,18 +47,25 @@ def convert_settings(home: Home) -> None:
 
 
 def _let_trusted_accounts_store(home: Home) -> None:
-    dicom = parse_toml(read_text(home.config), str(home.config)).get("dicom", {})
-    if isinstance(dicom, dict) and dicom.get("trust_host", True):
+    if _dicom_table(home).get("trust_host", True):
         entries = read_ae_registry(home.ae_registry_file)
         if not any(entry.title == LOCAL_SENDERS.title for entry in entries):
             write_ae_registry(home.ae_registry_file, (*entries, LOCAL_SENDERS))
 
 
 def encrypt_new_backups(home: Home) -> None:
-    """Up to release 0.9.0, `init` and `join` wrote `encrypt = false`, which nobody had chosen."""
-    if home.needs_upgrade:
-        with suppress(MeshError):  # a read-only file is the administrator's own
+    """Up to release 0.9.0, `init` and `join` wrote `encrypt = false`, which nobody had chosen.
+
+    A file of that time that was put back later still has `trust_host`.
+    """
+    with suppress(MeshError):  # a read-only file is the administrator's own
+        if home.needs_upgrade or "trust_host" in _dicom_table(home):
             remove_setting(home.config, "backup.encrypt", ENCRYPT_COMMENT)
+
+
+def _dicom_table(home: Home) -> dict[str, object]:
+    table = parse_toml(read_text(home.config), str(home.config)).get("dicom")
+    return table if isinstance(table, dict) else {}
 
 
 def _keep_present_holders(home: Home) -> None:

@@ -58,6 +58,10 @@ def test_only_an_administrator_of_this_release_has_asked_for_plain_backups(tmp_p
     assert back_up(home, tmp_path / "disk", lambda *_: None).is_encrypted
     upgrade(home)
     assert load_config(home.config).backup_encrypt
+    change_settings(home.config, {"backup.encrypt": False})
+    add_retired_option(home, "dicom.trust_host", "false")  # the file of 0.9.0 is put back
+    run_steps(home)
+    assert load_config(home.config).backup_encrypt
 
 
 @pytest.mark.expensive

@@ -15,6 +15,7 @@ from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.node.core import config_file
 from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_example, shown_value
 from meshpacs.node.core.config_checks import naming_key
+from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.typed.lists import read_list, read_words
 from meshpacs.typed.modalities import read_modality
@@ -78,11 +79,23 @@ def change_settings(
             prepare(config)
         if changes:
             write_durably(file.resolve(), text.encode())
+        if not changes.keys().isdisjoint(config_file.VITAL_KEYS):
+            _note_vital_settings(file, config)
     for key, value in changes.items():
         # The address of a webhook is often its password, too.
         shown = "***" if value and key == "notify.webhook" else shown_value(key, value)
         record_change(file.parent, f"setting {key} = {config_file.toml_value(shown)}")
     return tuple(changes)
+
+
+def _note_vital_settings(file: Path, config: Config) -> None:
+    """Record the settings that a node's file must not lose; see `ConfigFile`."""
+    home = Home(file.parent)
+    if file == home.config and home.has_node:
+        facts = {
+            key: fact for key, fact in home.facts().items() if key not in config_file.VITAL_KEYS
+        }
+        home.write_mesh_file({"format": "1"} | facts | config_file.vital_settings(config))
 
 
 def remove_setting(file: Path, key: str, comment: str) -> None:

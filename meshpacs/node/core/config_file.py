@@ -35,7 +35,10 @@ FIELDS = {setting.key: field for field, setting in SETTINGS.items()}
 RETIRED_KEYS = "readers.hide_patients", "dicom.trust_host"
 """Are ignored. The upgrade removes them, but backups of 0.9.0 and read-only files keep them."""
 
-VITAL_KEYS = ("dicom.issuer", "readers.browse", "copies.least", "copies.members")
+VITAL_KEYS = (
+    "dicom.issuer", "readers.browse", "readers.blocked", "readers.consent", "copies.least",
+    "copies.members",
+)  # fmt: skip
 """Settings whose silent return to the default would mix up patients, disclose or lose studies."""
 
 
@@ -174,9 +177,6 @@ class ConfigFile:
         self._flags = dict(flags or {})
         self._watch = FileWatch(lambda: [file])
         self._watch.note_reading()
-        home = Home(file.parent)
-        facts = home.facts() if file == home.config and home.has_node else {}
-        self._set_up_with = {key: facts[key] for key in VITAL_KEYS if key in facts}
         self.config = self._load()
         self.started_with = self.config
         self._since_us = wall_us()
@@ -189,12 +189,13 @@ class ConfigFile:
         """Refuse a file that has replaced the node's own, as a script's template does."""
         config = load_config(self.file, self._flags)
         written = written_fields(self.file)
-        lost = [
-            f"{key} = {v}" for key, v in self._set_up_with.items() if FIELDS[key] not in written
-        ]
+        home = Home(self.file.parent)
+        facts = home.facts() if self.file == home.config and home.has_node else {}
+        chosen = (key for key in VITAL_KEYS if key in facts)
+        lost = [f"{key} = {facts[key]}" for key in chosen if FIELDS[key] not in written]
         if lost:
             raise LocalFault(
-                "{file} has lost settings with which this node was set up: {settings}.",
+                "{file} has lost settings that were chosen for this node: {settings}.",
                 "If another file has replaced it, put the node's own back, for example from a "
                 "backup. Otherwise add these settings, and check who may read your studies.",
             ).format(file=self.file, settings=", ".join(lost))

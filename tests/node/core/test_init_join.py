@@ -14,6 +14,7 @@ from meshpacs.mesh.membership.invite import make_invite, write_invite
 from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.mesh.protocol.messages import Welcome
 from meshpacs.node.core import init_join as setup
+from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import ConfigFile, load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import FoundedMesh, read_stored_identity
@@ -272,6 +273,9 @@ def test_a_prepared_file_that_is_copied_in_again_opens_no_separate_practice(tmp_
     chosen = 'readers.browse = ["*"]\ncopies.least = 0\ncopies.members = ["*"]\n'
     home.config.write_text(template + chosen, encoding="utf-8")
     assert not running.reload().refused
+    change_settings(home.config, {"readers.consent": "opt-in"})
+    home.config.write_text(template + chosen, encoding="utf-8")
+    assert 'readers.consent = "opt-in"' in running.reload().refused
 
 
 async def test_a_read_only_file_is_used_unless_it_defeats_a_choice(tmp_path, monkeypatch):
