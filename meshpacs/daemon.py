@@ -296,7 +296,12 @@ def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -
     add_check(partial(_key_problems, home, config), kind=ProblemKind.CERTIFICATE)
     add_check(parts.registry.problems, kind=ProblemKind.CONFIG)
     add_check(worklist.problems, kind=ProblemKind.WORKLIST)
-    access = AccessControl(lambda: config.config.ae_titles, parts.registry, node.dicom_callers)
+    access = AccessControl(
+        lambda: config.config.ae_titles,
+        parts.registry,
+        node.dicom_callers,
+        home.local_senders.exists,
+    )
     node.context.checks.add(Report.HEALTH, access.problems)
     watchers.start_soon(run_prefetch, node, node.prefetch, worklist)
     return DicomServer(

@@ -154,6 +154,9 @@ class HomeLayout:
     shares_file = HomeFile("shares.json", "links to shared studies", KEPT, FAILS, NONE)
     filters_file = HomeFile("filters.json", "users' study filters", KEPT, FAILS, NONE)
     ae_registry_file = HomeFile("dicom-aes.toml", "the registry of AEs", KEPT, FAILS, NONE)
+    local_senders = HomeFile(
+        "dicom-local-senders", "mark: every account of this host may store", YES, UNREAD, NONE
+    )
     last_valid_aes = HomeFile(
         "dicom-aes.last-valid.toml", "the last valid registry", YES, ANEW, NONE
     )

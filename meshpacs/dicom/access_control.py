@@ -12,7 +12,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.dataset.uids import Service
-from meshpacs.dicom.ae_registry import LOCAL_SENDERS, AeRegistry
+from meshpacs.dicom.ae_registry import AeRegistry
 from meshpacs.dicom.local_accounts import Account
 from meshpacs.dicom.protocol import pdu
 from meshpacs.node.incoming.recent_callers import RecentCallers
@@ -46,6 +46,8 @@ class AccessControl(Mutable):
     """AE titles of this node, as configured at the moment."""
     ae_registry: AeRegistry
     recent: RecentCallers = field(default_factory=RecentCallers)
+    has_local_senders: Callable[[], bool] = lambda: False
+    """Whether every account of this host may store, as in a home that once trusted its host."""
     _logged: RepeatFilter = field(default_factory=RepeatFilter)
 
     def services(
@@ -56,21 +58,16 @@ class AccessControl(Mutable):
         if is_loopback(host):
             if account is Account.OWN:
                 return frozenset(Service)
-            if account is Account.UNKNOWN or self._has_local_senders():
-                allowed |= set(LOCAL_SENDERS.services)  # these reveal no patient
+            if account is Account.UNKNOWN or self.has_local_senders():
+                allowed |= {Service.ECHO.value, Service.STORE.value}  # these reveal no patient
         return frozenset(service for service in Service if service.value in allowed)
-
-    def _has_local_senders(self) -> bool:
-        return Service.STORE.value in self.ae_registry.allows(
-            LOCAL_SENDERS.title, LOCAL_SENDERS.host
-        )
 
     def problems(self) -> Iterator[Problem]:
         """Name the local callers that lost a service when the host was no longer trusted.
 
         A caller that has not tried for a day drops out.
         """
-        if not self._has_local_senders():
+        if not self.has_local_senders():
             return
         for caller in self.recent.all():
             allowed = self.ae_registry.allows(caller.title, caller.host)

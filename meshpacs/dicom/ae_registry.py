@@ -133,13 +133,6 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
         return replace(self, services=services, shared=shared, may_reject=may_reject)
 
 
-LOCAL_SENDERS = RemoteAe("*", "127.0.0.1", services=("echo", "store"))
-"""The entry that lets every account of this host store, under any title.
-
-The update adds it to a home that trusted its host. It never allows other services.
-"""
-
-
 # ---------------------------------------------------------------- the file
 
 

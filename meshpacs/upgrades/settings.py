@@ -2,10 +2,10 @@
 
 from contextlib import suppress
 
+from meshpacs.common.disk import write_durably
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.common.text_files import parse_toml, read_text
-from meshpacs.dicom.ae_registry import LOCAL_SENDERS, read_ae_registry, write_ae_registry
 from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.node.core.config import ALL_MEMBERS, UNCONFIRMED
 from meshpacs.node.core.config_change import change_settings, remove_setting
@@ -48,9 +48,7 @@ def convert_settings(home: Home) -> None:
 
 def _let_trusted_accounts_store(home: Home) -> None:
     if _dicom_table(home).get("trust_host", True):
-        entries = read_ae_registry(home.ae_registry_file)
-        if not any(entry.title == LOCAL_SENDERS.title for entry in entries):
-            write_ae_registry(home.ae_registry_file, (*entries, LOCAL_SENDERS))
+        write_durably(home.local_senders, b"")
 
 
 def encrypt_new_backups(home: Home) -> None:

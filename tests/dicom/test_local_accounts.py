@@ -11,7 +11,7 @@ from meshpacs.common.problems import Health
 from meshpacs.dataset.uids import Service
 from meshpacs.dicom import local_accounts
 from meshpacs.dicom.access_control import AccessControl
-from meshpacs.dicom.ae_registry import LOCAL_SENDERS, AeRegistry, add_ae, write_ae_registry
+from meshpacs.dicom.ae_registry import AeRegistry, add_ae
 from meshpacs.dicom.local_accounts import Account, account_of
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the account")
@@ -86,19 +86,17 @@ async def test_an_entry_adds_to_what_an_account_may_do(tmp_path, account, unlist
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-async def test_the_entry_for_all_titles_lets_local_accounts_store_and_never_more(tmp_path, host):
-    add_ae(tmp_path / "aes.toml", "*", "127.0.0.1")  # with all services
+async def test_the_accounts_of_a_once_trusted_host_may_store_and_no_more(tmp_path, host):
     await (registry := AeRegistry(tmp_path / "aes.toml")).load()
-    access = AccessControl(tuple, registry)
+    access = AccessControl(tuple, registry, has_local_senders=lambda: True)
     assert access.services("ANY", host, Account.OTHER) == {Service.ECHO, Service.STORE}
     assert not access.services("ANY", "192.0.2.7", Account.OTHER)
 
 
 async def test_a_refused_local_caller_is_named_until_its_remedy_is_applied(tmp_path):
     file = tmp_path / "aes.toml"
-    write_ae_registry(file, [LOCAL_SENDERS])
     await (registry := AeRegistry(file)).load()
-    access = AccessControl(tuple, registry)
+    access = AccessControl(tuple, registry, has_local_senders=lambda: True)
     access.recent.note("CT1", "127.0.0.1")
     access.recent.note("REMOTE", "192.0.2.7", services=("find",))
     access.recent.note("VIEWER", "127.0.0.1", services=("find",))

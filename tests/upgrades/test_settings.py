@@ -7,7 +7,6 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.common.errors import LocalFault
-from meshpacs.dicom.ae_registry import LOCAL_SENDERS, read_ae_registry
 from meshpacs.node.backup.backup import back_up
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_change import change_settings, typed_value
@@ -32,19 +31,20 @@ def test_an_option_is_ignored_until_it_is_removed_and_cannot_be_set(tmp_path, ke
     assert home.config.read_bytes() == text
     with pytest.raises(LocalFault, match="not known"):
         change_settings(home.config, {key: True})
-    assert not read_ae_registry(home.ae_registry_file), "only an update gives a right"
+    assert not home.local_senders.exists(), "only an update gives a right"
 
 
 @pytest.mark.parametrize(
-    ("value", "entries"), [("true", (LOCAL_SENDERS,)), (None, (LOCAL_SENDERS,)), ("false", ())]
+    ("value", "may_store"),
+    [("true", True), (None, True), ("false", False)],
 )
-def test_the_accounts_of_a_trusted_host_may_still_store(tmp_path, value, entries):
+def test_the_accounts_of_a_trusted_host_may_still_store(tmp_path, value, may_store):
     home = create_home(tmp_path)
     if value:
         add_retired_option(home, "dicom.trust_host", value)
     mark_as_old(home)
     upgrade(home)
-    assert read_ae_registry(home.ae_registry_file) == entries
+    assert home.local_senders.exists() is may_store
     assert "trust_host" not in home.config.read_text(encoding="utf-8")
 
 
