@@ -11,7 +11,7 @@ from enum import IntEnum
 from hashlib import sha256
 
 from meshpacs.archive.index.instance_header import Header, header_of, unpack
-from meshpacs.archive.index.stored_corrections import MANUFACTURER, applied_correction
+from meshpacs.archive.index.stored_corrections import MANUFACTURER, stored_correction
 from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.structs import Frozen
@@ -74,7 +74,7 @@ def note_erased_names(
     """
     shown = con.execute("SELECT record FROM studies WHERE study_uid = ?", (study_uid,))
     records = [unpack(record) for (record,) in shown]
-    records += (rule.old_values for rule in applied_correction(con, study_uid))
+    records += (rule.old_values for rule in stored_correction(con, study_uid))
     patients = {patient_of(record): record for record in records}.values()
     con.executemany(
         "INSERT OR IGNORE INTO erased_names VALUES (?, ?)",

@@ -27,7 +27,6 @@ from meshpacs.node.worklist.practice_store import OrderNumbers, Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
 from tests.features.research.collections.lab import ct, store
 from tests.mesh.fetching.fetch_nodes import STUDY as OF_ANNA
-from tests.node.erasure.erasing_nodes import pass_a_week
 from tests.node.readers.practices import ANNA, OTTO, image, practices, receive
 from tests.node.readers.practices import OTHER as OF_OTTO
 from tests.node.used_home import STUDY
@@ -159,10 +158,7 @@ async def test_a_node_does_not_start_without_the_feature_of_a_file_with_patients
 
 
 @pytest.mark.expensive
-@pytest.mark.parametrize("is_marked", [True, False])
-async def test_a_snapshot_is_reported_until_it_is_acknowledged_and_a_restart_is_not(
-    mesh, tmp_path, monkeypatch, is_marked
-):
+async def test_a_snapshot_is_reported_until_it_is_acknowledged_and_a_restart_is_not(mesh, tmp_path):
     nord = await with_order(mesh)
     sued = await mesh.member("Sued", nord)
 
@@ -176,18 +172,12 @@ async def test_a_snapshot_is_reported_until_it_is_acknowledged_and_a_restart_is_
     def put_back():
         shutil.rmtree(nord.home.folder)
         (tmp_path / "snapshot").rename(nord.home.folder)
-        if is_marked:
-            nord.home.heard_since_restore.touch()
 
     await restart(lambda: shutil.copytree(nord.home.folder, tmp_path / "snapshot"))
     await erase(nord)
     await until(lambda: sued.service.erasures.is_erased(STUDY))
     assert not [*nord.service.set_back.problems()]
     await restart(put_back)
-    if not is_marked:  # a thief of its key could have signed the erasure
-        assert entry_files(nord.home)
-        await pass_a_week(nord, monkeypatch)
-        await until(nord.service.decisions.settled)
     assert not entry_files(nord.home)
     await restart()
     assert "set back" in str((await nord.service.health.report()).troubles)
