@@ -292,7 +292,7 @@ async def test_what_an_interrupted_fetch_has_left_of_an_erased_study_does_not_co
             await sued.fetch(STUDY)
         archive.adopt = adopt
         assert archive.selections() == (selection.name,)
-        await erase(nord)
+        await nord.service.erasures.erase(STUDY, "faulty", confirmed=True)
         await until(lambda: not archive.selections())
         await nord.take_in(tmp_path / "corrected", {"1": instance(1, variant=1)})
         assert (await sued.fetch(STUDY)).instances == 1
@@ -309,7 +309,7 @@ async def test_a_corrected_study_is_copied_to_other_clinics(tmp_path):
         others = [await mesh.member(name, nord, **COPYING) for name in ("Sued", "West")]
         await nord.take_in(tmp_path / "in", FILES)
         await until(lambda: kept(nord) == {STUDY: 2})
-        await erase(nord)
+        await nord.service.erasures.erase(STUDY, "faulty", confirmed=True)
         await until(lambda: [held(node) for node in (nord, *others)] == [0, 0, 0])
         await nord.take_in(tmp_path / "corrected", {"1": instance(1, variant=1)})
         await until(lambda: sorted(map(held, others)) == [0, 1])
