@@ -130,6 +130,19 @@ def superseded(con: sqlite3.Connection, study_uid: str) -> Iterator[tuple[str, D
             yield sop_uid, Digest(root)
 
 
+def has_erased_version(con: sqlite3.Connection, study_uid: str) -> bool:
+    """Whether an erased instance has returned after its corrected one, and is inactive."""
+    inactive = con.execute(
+        "SELECT content, record FROM conflicts CROSS JOIN returned_instances USING (sop_uid)"
+        " WHERE study_uid = ? AND is_unchanged = ?",
+        (study_uid, Likeness.NEW),
+    ).fetchall()
+    return any(
+        likeness_of(con, header_of(unpack(record)), content) is not Likeness.NEW
+        for content, record in inactive
+    )
+
+
 def recover_returned(con: sqlite3.Connection, senders: Mapping[str, str]) -> None:
     """Add the missing rows for those of an erased study's instances that came after the erasure.
 

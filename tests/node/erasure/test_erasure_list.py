@@ -139,6 +139,16 @@ async def test_the_corrected_study_shows_whichever_version_returns_first(tmp_pat
         assert await reported(node) == []
 
 
+async def test_erased_images_that_their_modality_sends_last_correct_nothing(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        archive = node.context.archive
+        await send(node, "CT1", 1, 2, name="Roe^Mary")
+        await send(node, "CT1", 1, 2)
+        await node.context.executor.write(archive.correct_resent_studies)
+        assert (archive.correction(STUDY), len(archive.conflicts())) == ((), 2)
+
+
 async def test_nobody_gets_returned_images_until_they_are_accepted(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(**COPYING)
