@@ -1,9 +1,9 @@
-"""Updates the decoders of compressed images that the web page uses, from their npm packages.
+"""Updates the web page's libraries from their npm packages: image decoders, and idiomorph.
 
     python scripts/update_codecs.py        needs npm
 
 To use newer ones, change the versions below. The files are in the repository, so that neither an
-installation nor a browser loads anything from elsewhere. Their licences are in `LICENSES.txt`
+installation nor a browser loads anything from elsewhere. Their licences are in a `LICENSES.txt`
 beside them, which is kept by hand.
 """
 
@@ -14,29 +14,34 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-FOLDER = Path(__file__).parent.parent / "meshpacs/web/page/static/images/codecs"
+FOLDER = Path(__file__).parent.parent / "meshpacs/web/page/static"
 
 FILES = {
     "@cornerstonejs/codec-openjpeg@1.3.6": {
-        "dist/openjpegwasm_decode.js": "openjpeg.js",
-        "dist/openjpegwasm_decode.wasm": "openjpeg.wasm",
+        "dist/openjpegwasm_decode.js": "images/codecs/openjpeg.js",
+        "dist/openjpegwasm_decode.wasm": "images/codecs/openjpeg.wasm",
     },
     "@cornerstonejs/codec-charls@1.2.7": {
-        "dist/charlswasm_decode.js": "charls.js",
-        "dist/charlswasm_decode.wasm": "charls.wasm",
+        "dist/charlswasm_decode.js": "images/codecs/charls.js",
+        "dist/charlswasm_decode.wasm": "images/codecs/charls.wasm",
     },
     "@cornerstonejs/codec-libjpeg-turbo-8bit@1.2.8": {
-        "dist/libjpegturbowasm_decode.js": "libjpeg-turbo.js",
-        "dist/libjpegturbowasm_decode.wasm": "libjpeg-turbo.wasm",
+        "dist/libjpegturbowasm_decode.js": "images/codecs/libjpeg-turbo.js",
+        "dist/libjpegturbowasm_decode.wasm": "images/codecs/libjpeg-turbo.wasm",
     },
-    "@cornerstonejs/dicom-image-loader@5.14.0": {"dist/esm/codecs/jpeg.js": "jpeg-12bit.js"},
-    "jpeg-lossless-decoder-js@2.1.2": {"release/lossless-min.js": "jpeg-lossless.js"},
+    "@cornerstonejs/dicom-image-loader@5.14.0": {
+        "dist/esm/codecs/jpeg.js": "images/codecs/jpeg-12bit.js"
+    },
+    "jpeg-lossless-decoder-js@2.1.2": {"release/lossless-min.js": "images/codecs/jpeg-lossless.js"},
+    "idiomorph@0.8.0": {"dist/idiomorph.min.js": "vendor/idiomorph.js"},
 }
 """By package: file in the package, and its name here."""
 
 
 def as_module(source: str) -> str:
-    """A script of Emscripten as a module; it only knows how to be loaded in other ways."""
+    """A script as a module. Those of Emscripten and idiomorph are made to load in other ways."""
+    if source.startswith("var Idiomorph="):
+        return f"export {source.rstrip()}\n"
     source = re.sub(r"\n//# sourceMappingURL=.*", "", source)
     function = re.search(r"^var (\w+) = \(\(\) => \{$", source, re.MULTILINE)
     if function is None:
@@ -47,7 +52,6 @@ def as_module(source: str) -> str:
 
 def main() -> int:
     """Download all packages, and write their files."""
-    FOLDER.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as folder:
         for package, files in FILES.items():
             packed = subprocess.run(
@@ -64,7 +68,7 @@ def main() -> int:
                     if name.endswith(".js"):
                         data = as_module(data.decode()).encode()
                     (FOLDER / here).write_bytes(data)
-                    print(f"{here:20} {len(data) / 1000:6.0f} kB")
+                    print(f"{here:35} {len(data) / 1000:6.0f} kB")
     return 0
 
 

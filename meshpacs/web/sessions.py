@@ -12,6 +12,7 @@ from collections.abc import Callable
 from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
 from meshpacs.common.structs import Mutable, field
 from meshpacs.node.core.config import DEFAULTS
+from meshpacs.web.submissions import Submissions
 
 IDLE_S = DEFAULTS.web_idle_minutes * 60.0
 
@@ -35,6 +36,9 @@ class Session(Mutable):
     """`User.secrets` at sign-in. The session ends when they change."""
     began_s: float
     ends_s: float
+    confirmation: str = ""
+    """The result of the last form, until a view has shown it."""
+    submissions: Submissions = field(default_factory=Submissions)
     _kept: OrderedDict[str, object] = field(default_factory=OrderedDict)
 
     def keep(self, value: object, name: str = "") -> str:

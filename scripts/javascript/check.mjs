@@ -15,7 +15,7 @@ const EXEMPT = new Set(readFileSync("scripts/javascript/exempt.txt", "utf8").spl
 function filesToCheck(folder) {
   return readdirSync(folder, { withFileTypes: true }).flatMap((entry) => {
     const path = `${folder}/${entry.name}`;
-    if (entry.isDirectory()) return entry.name === "node_modules" ? [] : filesToCheck(path);
+    if (entry.isDirectory()) return ["node_modules", "vendor"].includes(entry.name) ? [] : filesToCheck(path);
     return /\.[cm]?js$/.test(path) && !EXEMPT.has(path) ? [path] : [];
   });
 }

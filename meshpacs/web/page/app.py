@@ -22,6 +22,7 @@ from meshpacs.web.page.research.collections import CollectionViews
 from meshpacs.web.page.research.publish import PublishViews
 from meshpacs.web.page.research.requests import RequestViews
 from meshpacs.web.page.research.review import ReviewViews
+from meshpacs.web.page.results import Results
 from meshpacs.web.page.settings.audit import AuditViews
 from meshpacs.web.page.settings.migration import MigrationViews
 from meshpacs.web.page.settings.modalities import ModalityViews
@@ -57,7 +58,7 @@ def page_app(node: WholeNode, callers: Callers, viewer_files: ViewerFiles | None
         ViewerTools, ExportViews, AttachViews, ReviewViews, ReportViews,
         TimelineViews, ScheduledViews, PracticeViews, RequestViews,
         CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer, ImageDisplay,
-        ToDoViews, HelpViews,
+        ToDoViews, HelpViews, Results,
     )  # fmt: skip
 
     async def no_such_page(request: Request, error: Exception) -> Response:

@@ -12,16 +12,8 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.dicom_json import readable
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.query.query import Query
-from meshpacs.web.page.view_base import (
-    HEADERS,
-    Views,
-    choice,
-    filled,
-    get,
-    post,
-    read_form,
-    redirect,
-)
+from meshpacs.web.page.forms import choice, read_form
+from meshpacs.web.page.view_base import HEADERS, Views, get, post, redirect
 from meshpacs.web.users import UserRole
 
 
@@ -84,7 +76,7 @@ class QuestionViews(Views):
         try:
             sent = await self._node.questions.send(
                 form.get("to", ""),
-                filled(form, "study"),
+                form.filled("study"),
                 form.get("text", ""),
                 urgent=form.get("urgency") == "urgent",
                 consent="consent" in form,

@@ -18,6 +18,7 @@ from meshpacs.common.logger import log
 from meshpacs.node.audit.messages import SIGNED_OUT, Event
 from meshpacs.web import second_factor
 from meshpacs.web.callers import CALLER
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.texts import languages
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -28,7 +29,6 @@ from meshpacs.web.page.view_base import (
     caller_of,
     get,
     post,
-    read_form,
     redirect,
     session_of,
     texts_of,

@@ -1,16 +1,17 @@
 """The base of all views of the page: access control, rendering and errors."""
 
 import hashlib
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from datetime import UTC, datetime
+from collections.abc import Awaitable, Callable, Iterator
+from enum import Enum, auto
 from functools import cache, partial
 from pathlib import Path
 from typing import Protocol, TypeVar
-from urllib.parse import parse_qsl, quote
+from urllib.parse import quote
+from weakref import WeakValueDictionary
 
 import msgspec
+import trio
 from jinja2 import Environment, PackageLoader, StrictUndefined
-from starlette.datastructures import ImmutableMultiDict
 from starlette.requests import Request
 from starlette.responses import FileResponse, HTMLResponse, JSONResponse, RedirectResponse, Response
 from starlette.routing import Route
@@ -29,12 +30,20 @@ from meshpacs.node.corrections.findings import correction_findings, version_find
 from meshpacs.node.erasure.findings import erasure_findings, plan_findings
 from meshpacs.node.membership.findings import departure_findings
 from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
-from meshpacs.typed.days import read_day
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.admin_json import EventStream, until_disconnect
-from meshpacs.web.callers import CALLER, SAFE_METHODS, Caller, Callers, is_from_other_site
+from meshpacs.web.callers import (
+    BACKGROUND,
+    CALLER,
+    SAFE_METHODS,
+    Caller,
+    Callers,
+    is_from_other_site,
+)
 from meshpacs.web.error_responses import error_response
 from meshpacs.web.page.advice import advice_html, advice_text
+from meshpacs.web.page.form_answers import ONCE, SecretPage, error_fields, for_script
+from meshpacs.web.page.forms import invalid_form, judged
 from meshpacs.web.page.guides import guide_for
 from meshpacs.web.page.texts import Texts, languages, preferred_language, texts_in
 from meshpacs.web.sessions import Session
@@ -58,16 +67,10 @@ FINDINGS = (
 )  # fmt: skip
 """Functions that templates share with the commands, so that both report the same findings."""
 
-TEMPLATES.globals |= {"readable": person_name}
+TEMPLATES.globals |= {"readable": person_name, "judged": judged}
 TEMPLATES.globals |= {function.__name__: function for function in FINDINGS}
 
 LANGUAGE_COOKIE = "meshpacs-language"
-
-STAY_COOKIE = "meshpacs-stay"
-"""The cookie that `session.js` sets when a form is sent.
-
-If the session has ended, the script then shows the sign-in itself.
-"""
 
 HEADERS = {
     "Cache-Control": "no-store",
@@ -107,8 +110,17 @@ class OfUser(Protocol):
 
 
 Own = TypeVar("Own", bound=OfUser)
-Choice = TypeVar("Choice")
 Endpoint = TypeVar("Endpoint", bound=Callable[..., Awaitable[ASGIApp]])
+
+
+class Effect(Enum):
+    """What a POST route does. It says whether a form that was open for a while can do harm."""
+
+    CHANGES = auto()
+    """It changes or decides something, with `Form.merged` or `Form.check`; one at a time."""
+    ADDS = auto()
+    """It adds something or starts work, and replaces nothing that a colleague has done."""
+    READS = auto()
 
 
 class View(Frozen):
@@ -120,6 +132,8 @@ class View(Frozen):
     method: str = "GET"
     role: UserRole | None = UserRole.VIEWER
     """The lowest role that may use the route; None: everybody, without signing in."""
+    effect: Effect = Effect.CHANGES
+    """Only for POST."""
 
 
 class PageWriter:
@@ -150,7 +164,8 @@ class PageWriter:
         Besides the values of `render` it has `clinic` (this node's name), `clinics` (their
         number), `requested` (its decision about each request), `start`, `has_collections`
         (projects), `has_cases` (communities), `can_render` (the `pixel` extra is installed),
-        `full_viewer` (whether there is one), and `guide` (what "Help" opens).
+        `full_viewer` (whether there is one), `guide` (what "Help" opens), and
+        `take_confirmation` (returns the text of `done`, once).
         """
         read = self.node.datasets.all()
         shared = {
@@ -170,6 +185,7 @@ class PageWriter:
             "has_cases": any(collection.definition.community for collection in read),
             "can_render": bool(self.node.renderable),
             "full_viewer": self.viewer_files.package is not None,
+            "take_confirmation": partial(_take_confirmation, request),
         }
         return render(request, template, **(shared | values))
 
@@ -179,6 +195,10 @@ class PageWriter:
         """Write a whole page. The default status is 400 if it shows an `error`, else 200."""
         status = status or (400 if values.get("error") else 200)
         return HTMLResponse(self.write(request, template, **values), status, HEADERS)
+
+    def secret_page(self, request: Request, template: str, **values: object) -> SecretPage:
+        """Answer a form with a page that has a secret, and is therefore shown only once."""
+        return SecretPage(self.write(request, template, **values), 200, HEADERS)
 
 
 class Views:
@@ -196,8 +216,8 @@ class Views:
     def views(self) -> Iterator[View]:
         """The routes, in the order of the methods."""
         for name, function in vars(type(self)).items():
-            for path, method, role in getattr(function, "routes", ()):
-                yield View(path, getattr(self, name), method, role)
+            for path, method, role, effect in getattr(function, "routes", ()):
+                yield View(path, getattr(self, name), method, role, effect)
 
     def routes(self) -> list[Route]:
         """The routes, each behind the check of its caller."""
@@ -208,12 +228,16 @@ class Views:
 
 
 def get(
-    path: str, role: UserRole | None = UserRole.VIEWER, *, method: str = "GET"
+    path: str,
+    role: UserRole | None = UserRole.VIEWER,
+    effect: Effect = Effect.CHANGES,
+    *,
+    method: str = "GET",
 ) -> Callable[[Endpoint], Endpoint]:
     """Make a method of `Views` a route; `View` explains the arguments."""
 
     def mark(endpoint: Endpoint) -> Endpoint:
-        vars(endpoint).setdefault("routes", []).append((path, method, role))
+        vars(endpoint).setdefault("routes", []).append((path, method, role, effect))
         return endpoint
 
     return mark
@@ -232,10 +256,9 @@ def render(request: Request, template: str, **values: object) -> str:
     texts = texts_of(request)
     caller = request.scope.get(CALLER)
     url = partial(address, request)
-    may_follow = caller is not None and caller.role is UserRole.ADMINISTRATOR
     shared = {
         "t": texts,
-        "advice": partial(advice_html, texts.language, url=url if may_follow else None),
+        "advice": partial(advice_html, texts.language, url=_advice_links(request)),
         "url": url,
         "static": lambda name: url(f"/static/{static_digest()}/{name}"),
         "caller": caller,
@@ -245,6 +268,13 @@ def render(request: Request, template: str, **values: object) -> str:
         "shown_by_get": request.method == "GET",  # else the address alone shows nothing
     }
     return TEMPLATES.get_template(template).render(shared | values)
+
+
+def _advice_links(request: Request) -> Callable[[str], str] | None:
+    """What makes the addresses of links in advice; None if the user may not follow them."""
+    caller = request.scope.get(CALLER)
+    may_follow = caller is not None and caller.role is UserRole.ADMINISTRATOR
+    return partial(address, request) if may_follow else None
 
 
 def address(request: Request, path: str) -> str:
@@ -261,6 +291,27 @@ def path_of(request: Request) -> str:
 def redirect(request: Request, path: str) -> RedirectResponse:
     """Send the browser to another view, after a form."""
     return RedirectResponse(address(request, path), 303, HEADERS)
+
+
+def done(request: Request, path: str, key: str, /, **values: object) -> RedirectResponse:
+    """Like `redirect`; the view then confirms the form's result, once, with the text `key`."""
+    if session := caller_of(request).session:
+        session.confirmation = texts_of(request)(key, **values)
+    return redirect(request, path)
+
+
+def _take_confirmation(request: Request) -> str:
+    caller = request.scope.get(CALLER)
+    if caller is None or caller.session is None or BACKGROUND in request.headers:
+        return ""
+    text: str = caller.session.confirmation
+    caller.session.confirmation = ""
+    return text
+
+
+def status_answer(text: str) -> Response:
+    """Answer a form with a sentence that appears in it. The view stays as it is."""
+    return JSONResponse({"status": text}, headers=HEADERS)
 
 
 def is_from_todo(request: Request) -> bool:
@@ -317,24 +368,6 @@ def session_of(caller: Caller) -> Session:
     return caller.session
 
 
-async def read_form(request: Request) -> ImmutableMultiDict[str, str]:
-    """Read the fields of a form.
-
-    If a field is repeated, its last value counts; `filled` returns all values.
-
-    Raises:
-        LocalFault: the body is too large, incomplete or no form.
-    """
-    body = await read_body(request.receive)
-    try:
-        return ImmutableMultiDict(parse_qsl(body.decode("ascii"), keep_blank_values=True))
-    except ValueError as error:
-        raise LocalFault(
-            "The submitted form is incomplete or invalid.",
-            "Reload the page, and send it from there.",
-        ) from error
-
-
 async def read_own_json(request: Request, kind: type[Own]) -> Own:
     """Read what a script has sent for a user. Another one may have signed in from another tab.
 
@@ -344,48 +377,10 @@ async def read_own_json(request: Request, kind: type[Own]) -> Own:
     try:
         body = msgspec.json.decode(await read_body(request.receive, JSON_BYTES), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise LocalFault(
-            "The submitted form is incomplete or invalid.",
-            "Reload the page, and send it from there.",
-        ) from error
+        raise invalid_form() from error
     if body.user != caller_of(request).name:
         raise LocalFault("You are not signed in.", "Sign in, and try again.")
     return body
-
-
-def filled(form: ImmutableMultiDict[str, str], name: str) -> tuple[str, ...]:
-    """The values of a repeated field that are not empty."""
-    return tuple(filter(None, form.getlist(name)))
-
-
-def decision_in(form: Mapping[str, str]) -> tuple[str, bool]:
-    """The other study in the form of a match, and whether staff have confirmed it."""
-    if form.get("same") not in ("yes", "no"):
-        raise LocalFault(
-            "The submitted form is incomplete or invalid.",
-            "Reload the page, and send it from there.",
-        )
-    return form.get("other", ""), form["same"] == "yes"
-
-
-def day_in(text: str) -> str:
-    """A typed day as YYYY-MM-DD; an empty text stays empty.
-
-    Raises:
-        LocalFault: it is no date, or is ambiguous.
-    """
-    return text.strip() and str(read_day(text, datetime.now(UTC).astimezone().date()))
-
-
-def choice(kind: Callable[[str], Choice], text: str) -> Choice:
-    """Convert a form's value to one of its options, such as a member of an enumeration.
-
-    Raises LocalFault if there is no such option.
-    """
-    try:
-        return kind(text)
-    except (ValueError, KeyError) as error:
-        raise LocalFault("The form does not offer this choice.", "Choose it again.") from error
 
 
 class NeedsAdministrator(Exception):
@@ -398,6 +393,8 @@ class ViewHandler:
     def __init__(self, view: View, writer: PageWriter) -> None:
         self._view = view
         self._writer = writer
+        self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        """By path, so that no other change comes between a form's comparison and its own."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         caller = self._writer.callers.find(scope)
@@ -406,7 +403,7 @@ class ViewHandler:
         if response is None and request.method == "GET":  # many views search the mesh
             response = await until_disconnect(receive, partial(self._answer, request))
         elif response is None:  # a change is completed even if its client leaves
-            response = await self._answer(request)
+            response = await self._submit(request, caller)
         if response is not None:
             await response(scope, receive, send)
 
@@ -437,11 +434,34 @@ class ViewHandler:
             return redirect(request, f"/sign-in?next={quote(path_of(request))}")
         if "text/html" not in request.headers.get("accept", ""):
             error = LocalFault("You are not signed in.", "Sign in, and try again.")
-            return _json_error(request, error, 401)
-        if STAY_COOKIE in request.cookies:
-            return Response(None, 204, HEADERS)  # a browser then stays at the filled form
+            return json_error(request, error, 401)
         values = {"next": "", "name": "", "problem": texts_of(request)("sign_in.not_saved")}
         return self._writer.page(request, "sign_in.html", status=401, no_users=False, **values)
+
+    async def _submit(self, request: Request, caller: Caller | None) -> ASGIApp:
+        """Answer a POST. One of `forms.js` acts once, and a page that it leads to is kept."""
+        if ONCE not in request.headers:
+            return await self._answer_in_turn(request)
+
+        async def act() -> Response:
+            response = await self._answer_in_turn(request)
+            assert isinstance(response, Response), "a stream cannot answer a form"
+            return response
+
+        if self._view.role is None or caller is None or caller.session is None:
+            return for_script(request, await act())
+        key = hashlib.sha256(f"{request.headers[ONCE]} {path_of(request)}".encode()).hexdigest()[
+            :24
+        ]
+        response = await caller.session.submissions.once(key, act)
+        is_kept = response.status_code < 400
+        return for_script(request, response, address(request, f"/result/{key}") if is_kept else "")
+
+    async def _answer_in_turn(self, request: Request) -> ASGIApp:
+        if self._view.effect is not Effect.CHANGES:
+            return await self._answer(request)
+        async with self._turns.setdefault(request.url.path, trio.Lock()):
+            return await self._answer(request)
 
     async def _answer(self, request: Request) -> ASGIApp:
         try:
@@ -464,15 +484,14 @@ class ViewHandler:
 
     def _error(self, request: Request, error: MeshError, status: int) -> Response:
         if _wants_json(request):
-            return _json_error(request, error, status)
+            return json_error(request, error, status)
         return self._writer.page(request, "error.html", status=status, error=error)
 
 
-def _json_error(request: Request, error: MeshError, status: int) -> Response:
-    what, mend = (
-        advice_text(texts_of(request).language, text) for text in (error.what, error.mend)
-    )
-    return JSONResponse({"what": what, "mend": mend}, status, HEADERS)
+def json_error(request: Request, error: MeshError, status: int) -> Response:
+    """An error for a script of the page."""
+    fields = error_fields(error, texts_of(request).language, _advice_links(request))
+    return JSONResponse(fields, status, HEADERS)
 
 
 def _wants_json(request: Request) -> bool:

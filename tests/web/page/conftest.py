@@ -75,7 +75,7 @@ def open_page(chromium: Browser) -> Iterator[Callable[..., Page]]:
         page.get_by_label("Name").fill(role)
         page.get_by_label("Password").fill(PASSWORD)
         page.get_by_role("button", name="Sign in").click()
-        page.wait_for_url(f"**{path}*")
+        page.wait_for_url(lambda address: "/sign-in" not in address)
         return page
 
     yield open_view

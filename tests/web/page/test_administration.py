@@ -32,7 +32,7 @@ async def test_the_mesh_is_shown_in_words_and_an_invite_as_text_and_picture(brow
     shown = (await browser.get("/mesh")).body.decode()
     assert "This is the only clinic of its mesh" in shown
     assert shown.count("<h3>") == 1
-    assert (await browser.get("/mesh/troubles")).json["troubles"] == shown.count('class="dot slow"')
+    assert int((await browser.get("/mesh/troubles")).body or 0) == shown.count('class="dot slow"')
     invite = await browser.post("/mesh/invite", {"role": "member", "expires": "day"})
     assert re.search(r"meshpacs join '\S+' --name", invite.body.decode())
     assert b'src="data:image/svg' in invite.body
@@ -63,7 +63,7 @@ async def test_images_that_came_again_are_listed_but_are_no_problem_of_the_mesh(
     assert "<h2><bdi>Muster, Anna" in listed
     assert "Muster^Eva" in listed
     await browser.get("/mesh")
-    count = (await browser.get("/mesh/troubles")).json["troubles"]
+    count = int((await browser.get("/mesh/troubles")).body or 0)
     assert count == before.count('class="dot slow"') + 1, "the missing backup"
 
 

@@ -113,7 +113,7 @@ async def _shown(node, folder, role=UserRole.ADMINISTRATOR):
     browser = Browser(node.service, folder, role)
     await browser.sign_in()
     page = (await browser.get("/mesh")).body.decode()
-    return page, (await browser.get("/mesh/troubles")).json["troubles"]
+    return page, int((await browser.get("/mesh/troubles")).body or 0)
 
 
 @pytest.mark.expensive

@@ -25,18 +25,17 @@ def viewer(clinics, open_page):
     return page
 
 
-def test_a_form_that_is_sent_too_late_can_be_saved_after_the_sign_in(clinics, open_page):
-    page = open_page(clinics[0], "/scheduled/new", "staff")
+def test_a_form_that_is_sent_too_late_is_saved_after_the_sign_in(clinics, open_page):
+    page = open_page(clinics[0], "/scheduled/new", "staff", refusals=True)
     typed = {"family": "Müller", "given": "Eva", "patient_id": "4711", "time": "16:00"}
     for name, text in (typed | {"modality": "US", "description": "Abdomen"}).items():
         page.fill(f"[name={name}]", text)
     page.context.clear_cookies()
     with page.expect_response("**/scheduled/new") as sent:
         page.locator("[name=family]").evaluate("field => field.form.requestSubmit()")
-    assert sent.value.status == 204
+    assert sent.value.status == 401
     page.locator("[name=family]").wait_for(state="hidden")
     sign_in(page, "staff")
-    page.get_by_role("button", name="Save").click()
     page.get_by_text("Müller").first.wait_for()
 
 

@@ -9,7 +9,8 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.members import Role
 from meshpacs.node.core.own_addresses import only_loopback, only_private
-from meshpacs.web.page.view_base import Views, choice, get, post, read_form, redirect
+from meshpacs.web.page.forms import choice, read_form
+from meshpacs.web.page.view_base import Views, get, post, redirect
 from meshpacs.web.users import UserRole
 
 EXPIRY_S = {"day": 24 * 3600, "three_days": 3 * 24 * 3600, "week": 7 * 24 * 3600}

@@ -7,11 +7,12 @@ from typing import Any
 
 import trio
 from starlette.requests import Request
-from starlette.responses import JSONResponse, Response
+from starlette.responses import HTMLResponse, Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MONITORED_MEMBERS, MAX_TTL
 from meshpacs.node.health.clinic_views import ClinicsView
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.mesh.clinics import other_clinic, own_clinic
 from meshpacs.web.page.mesh.copies_drawing import draw_copies
 from meshpacs.web.page.mesh.links_drawing import Ring, draw_links
@@ -19,16 +20,7 @@ from meshpacs.web.page.mesh.members import EXPIRY_S
 from meshpacs.web.page.mesh.mesh_drawing import Figure
 from meshpacs.web.page.mesh.mesh_summary import summary, with_health
 from meshpacs.web.page.mesh.query_drawing import draw_query, flood_of
-from meshpacs.web.page.view_base import (
-    HEADERS,
-    PageWriter,
-    Views,
-    caller_of,
-    get,
-    post,
-    read_form,
-    texts_of,
-)
+from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, caller_of, get, post, texts_of
 from meshpacs.web.users import UserRole
 
 COUNT_S = 30.0
@@ -78,7 +70,7 @@ class MeshViews(Views):
         count = self._count
         if _sees_all_clinics(request):
             count += len((await self._node.clinics.last_known()).troubles)
-        return JSONResponse({"troubles": count}, headers=HEADERS)
+        return HTMLResponse(str(count or ""), headers=HEADERS)
 
     def _note_count(self, count: int) -> None:
         self._count = count

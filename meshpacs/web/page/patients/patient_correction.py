@@ -25,6 +25,7 @@ from meshpacs.node.corrections.views import PatientCorrectionView
 from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.parser import parse_query
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.todo.corrections import follow_correction, may_correct
 from meshpacs.web.page.todo.doubtful_patients import studies_with_changed_patient
 from meshpacs.web.page.view_base import (
@@ -34,7 +35,6 @@ from meshpacs.web.page.view_base import (
     get,
     is_from_todo,
     post,
-    read_form,
     redirect,
 )
 from meshpacs.web.users import UserRole

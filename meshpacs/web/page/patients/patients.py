@@ -17,9 +17,10 @@ from meshpacs.node.patients.patients import MixedStudy
 from meshpacs.node.patients.person import Known, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import PatientLink, PatientView, StudyPatient
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.study_rows import issuer_name, study_row
 from meshpacs.web.page.todo.corrections import may_correct
-from meshpacs.web.page.view_base import PageWriter, Views, caller_of, get, post, read_form, redirect
+from meshpacs.web.page.view_base import PageWriter, Views, caller_of, get, post, redirect
 from meshpacs.web.page.viewer.timeline import timeline_values
 from meshpacs.web.users import UserRole
 

@@ -30,19 +30,11 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.parser import parse_query
 from meshpacs.query.query import Query
+from meshpacs.web.page.forms import choice, day_in, read_form
 from meshpacs.web.page.patients.patient_correction import check_may_correct, series_labels
 from meshpacs.web.page.patients.patients import own_patient_id
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.view_base import (
-    Views,
-    caller_of,
-    choice,
-    day_in,
-    get,
-    post,
-    read_form,
-    redirect,
-)
+from meshpacs.web.page.view_base import Views, caller_of, get, post, redirect
 from meshpacs.web.users import UserRole
 
 SHOWN = 200

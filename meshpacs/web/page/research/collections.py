@@ -18,16 +18,15 @@ from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.core.view_json import Json
 from meshpacs.query.merge import Match
 from meshpacs.web.admin_json import EventStream
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     HEADERS,
     PageWriter,
     Views,
     caller_of,
-    filled,
     get,
     post,
-    read_form,
     redirect,
     texts_of,
 )
@@ -86,7 +85,7 @@ class CollectionViews(Views):
         datasets = self._node.datasets
         form = await read_form(request)
         key, value = parse_label(form.get("set", ""))
-        if not (chosen := filled(form, "series")):
+        if not (chosen := form.filled("series")):
             raise LocalFault("No series is selected.", "Select one, and then a label.")
         before = await datasets.labels(studies.collection)
         if all(before.get(uid, {}).get(key) == value for uid in chosen):

@@ -9,8 +9,9 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_DIAGNOSIS_CHARACTERS, MAX_DISCUSSION_CHARACTERS
 from meshpacs.features.export.medium import spread
 from meshpacs.features.research.teaching.publishing import Draft
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.research.cases import frame_in
-from meshpacs.web.page.view_base import Views, filled, get, post, read_form, redirect
+from meshpacs.web.page.view_base import Views, get, post, redirect
 from meshpacs.web.page.viewer.images import check_uid
 from meshpacs.web.users import UserRole
 
@@ -71,7 +72,7 @@ class PublishViews(Views):
             form.get(name, "") for name in ("community", "study", "diagnosis", "discussion", "key")
         )
         image, _, frame = key.rpartition(" ")
-        series = filled(form, "series")
+        series = form.filled("series")
         draft = Draft(
             community, check_uid(study), diagnosis, discussion, series, image, frame_in(frame)
         )

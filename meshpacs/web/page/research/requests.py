@@ -8,8 +8,9 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.features.research.collections.collection_archive import Collection
 from meshpacs.node.patients.patients import parse_patient_id
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.research.review import table_download
-from meshpacs.web.page.view_base import Views, get, post, read_form, redirect
+from meshpacs.web.page.view_base import Views, get, post, redirect
 from meshpacs.web.users import UserRole
 
 

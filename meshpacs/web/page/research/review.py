@@ -1,7 +1,6 @@
 """The routes of a review, which other views show by the macro in `templates/review.html`."""
 
 import re
-from functools import partial
 from urllib.parse import quote
 
 import trio
@@ -11,15 +10,14 @@ from starlette.responses import JSONResponse, Response
 from meshpacs.common.errors import LocalFault
 from meshpacs.deidentification.pseudonym_table import FILE, PseudonymRow, table_file
 from meshpacs.deidentification.views import Decisions, Mask, ReviewView
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.view_base import (
     HEADERS,
     Views,
     caller_of,
     csv_delimiter,
-    filled,
     get,
     post,
-    read_form,
     redirect,
 )
 from meshpacs.web.users import UserRole
@@ -84,7 +82,7 @@ class ReviewViews(Views):
         """
         name = await self._name(request)
         form = await read_form(request)
-        values = partial(filled, form)
+        values = form.filled
 
         def masks(numbers: tuple[str, ...] | list[str]) -> tuple[Mask, ...]:
             if len(numbers) != 4:

@@ -18,6 +18,7 @@ from meshpacs.features.reports.submissions import SIGNED
 from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows
 from meshpacs.node.audit.messages import NAMED, PREFETCHED_FROM, Event
 from meshpacs.node.audit.views import AccessState, AccessView
+from meshpacs.web.page.forms import day_in, read_form
 from meshpacs.web.page.settings.settings import settings_page
 from meshpacs.web.page.study_rows import issuer_name, study_row
 from meshpacs.web.page.study_titles import own_study_titles
@@ -26,10 +27,8 @@ from meshpacs.web.page.view_base import (
     Views,
     caller_of,
     csv_delimiter,
-    day_in,
     get,
     post,
-    read_form,
     redirect,
     session_of,
     texts_of,

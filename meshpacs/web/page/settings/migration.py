@@ -7,8 +7,9 @@ from starlette.responses import Response, StreamingResponse
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.typed_keys import plain_key
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_form, redirect
+from meshpacs.web.page.view_base import HEADERS, Views, get, post, redirect
 from meshpacs.web.users import UserRole
 
 

@@ -17,8 +17,9 @@ from meshpacs.features.forwarding.views import UNSENT
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.own_addresses import advertised
 from meshpacs.node.incoming.recent_callers import RecentCaller
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.setup.setup import LAST_STEP, Step
-from meshpacs.web.page.view_base import HEADERS, Views, get, post, read_form, redirect, texts_of
+from meshpacs.web.page.view_base import HEADERS, Views, get, post, redirect, texts_of
 from meshpacs.web.users import UserRole
 
 SENDS = ("echo", "store", "commit")

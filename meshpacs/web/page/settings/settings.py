@@ -9,16 +9,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.web.page.view_base import (
-    PageWriter,
-    Views,
-    caller_of,
-    choice,
-    get,
-    post,
-    read_form,
-    redirect,
-)
+from meshpacs.web.page.forms import choice, read_form
+from meshpacs.web.page.view_base import PageWriter, Views, caller_of, get, post, redirect
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens, remove_token
 from meshpacs.web.users import UserRole, add_user, change_user, read_users, remove_user
 

@@ -47,17 +47,9 @@ from meshpacs.web.listeners import (
     page_addresses,
     prepare_listeners,
 )
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.view_base import (
-    HEADERS,
-    View,
-    Views,
-    address,
-    get,
-    post,
-    read_form,
-    redirect,
-)
+from meshpacs.web.page.view_base import HEADERS, View, Views, address, get, post, redirect
 from meshpacs.web.page.worklist.practice import senders
 from meshpacs.web.proxy import PROXY
 from meshpacs.web.users import UserRole

@@ -9,14 +9,6 @@ const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const ask = (address) =>
   fetch(address, { headers: { "X-Background": "1" }, redirect: "error" }).catch(() => null);
 
-async function poll(part) {
-  for (let shown = null; ; await pause(POLL_MS)) {
-    const response = document.hidden ? null : await ask(part.dataset.poll);
-    const text = response?.ok ? await response.text() : shown;
-    if (text !== shown && !part.contains(document.activeElement)) part.innerHTML = shown = text;
-  }
-}
-
 async function waitForNode(link) {
   if (link.origin === location.origin) {
     while ((await ask(link.dataset.ready))?.status !== Number(link.dataset.status)) await pause(POLL_MS / 3);
@@ -26,20 +18,8 @@ async function waitForNode(link) {
   location.replace(link.href);
 }
 
-document.querySelectorAll("[data-poll]").forEach(poll);
 if (document.querySelector("[data-reload]")) setTimeout(() => location.reload(), POLL_MS);
 document.querySelectorAll("[data-ready]").forEach(waitForNode);
-
-// Joining, erasing and sending a test take a while. A second click would send the form again.
-addEventListener("submit", (event) => {
-  const form = event.target;
-  if (!form.matches("[data-slow]")) return;
-  if (form.ariaBusy) event.preventDefault();
-  setTimeout(() => (form.ariaBusy ||= event.defaultPrevented ? null : "true"));
-});
-addEventListener("pageshow", () => {
-  for (const form of document.querySelectorAll("[data-slow]")) form.ariaBusy = null;
-});
 
 // A form with one file sends it as the body, and shows the view again when it was taken.
 document.querySelector("[data-upload]")?.addEventListener("submit", async (event) => {

@@ -1,39 +1,6 @@
-// For all views: the number of problems in the navigation, and parts that refresh themselves.
-
-const REFRESH_MS = 10_000;
-
-// These requests do not prolong the session of a user who has left.
-const inBackground = (address) => fetch(address, { headers: { "X-Background": "1" }, redirect: "error" });
-
-async function showTroubles(count) {
-  const response = await inBackground(count.dataset.troubles);
-  if (!response.ok) return;
-  const { troubles } = await response.json();
-  count.textContent = troubles;
-  count.hidden = troubles === 0;
-}
-
-async function refresh(part) {
-  // What a user reads with the keyboard or has opened is not replaced.
-  if (document.hidden || part.contains(document.activeElement) || part.querySelector("details[open]")) return;
-  const response = await inBackground(part.dataset.refresh);
-  if (!response.ok) return;
-  const text = await response.text();
-  if (part.dataset.shown !== text) {
-    part.innerHTML = text;
-    part.dataset.shown = text;
-  }
-}
+// For all views: menus, Back and Print, and the early connection to a study's clinics.
 
 const ignoreLostConnection = () => {};
-
-for (const count of document.querySelectorAll("[data-troubles]")) {
-  showTroubles(count).catch(ignoreLostConnection);
-}
-for (const part of document.querySelectorAll("[data-refresh]")) {
-  setInterval(() => refresh(part).catch(ignoreLostConnection), REFRESH_MS);
-  if ("atOnce" in part.dataset) refresh(part).catch(ignoreLostConnection);
-}
 
 // The node connects to the clinics that have a study while the button is still down.
 addEventListener("mousedown", ({ target, button }) => {
@@ -62,12 +29,6 @@ for (const button of document.querySelectorAll("[data-back]")) {
 }
 
 document.querySelector("[data-print]")?.addEventListener("click", () => print());
-
-// What cannot be taken back is confirmed first.
-addEventListener("submit", (event) => {
-  const question = event.target.dataset.confirm;
-  if (question && !confirm(question)) event.preventDefault();
-});
 
 // On a phone the menu scrolls sideways. The current view stays in sight when counts widen the links.
 const currentView = document.querySelector("header nav [aria-current]");

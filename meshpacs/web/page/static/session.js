@@ -53,7 +53,6 @@ function unlock() {
   dialog.remove();
   dialog.replaceChildren();
   looks.remove();
-  for (const form of document.forms) form.ariaBusy = null;
   resume();
 }
 
@@ -86,11 +85,7 @@ for (const type of ["keydown", "keyup", "keypress", "pointerdown", "pointermove"
 
 onEvent("submit", async (event) => {
   const form = event.target;
-  if (!dialog.contains(form)) {
-    // If the session has just ended, this cookie makes the node leave the browser at this view.
-    document.cookie = `meshpacs-stay=1; max-age=60; path=${PAGE}; samesite=strict`;
-    return setTimeout(check, 500);
-  }
+  if (!dialog.contains(form)) return;
   event.preventDefault();
   event.stopImmediatePropagation();
   if (form.ariaBusy) return;

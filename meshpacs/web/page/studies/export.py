@@ -17,18 +17,9 @@ from meshpacs.features.export.views import ExportedStudy
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.query.query import Status
 from meshpacs.web.admin_json import FileStream
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import (
-    STATIC,
-    TEMPLATES,
-    Views,
-    filled,
-    get,
-    post,
-    read_form,
-    redirect,
-    texts_of,
-)
+from meshpacs.web.page.view_base import STATIC, TEMPLATES, Views, get, post, redirect, texts_of
 from meshpacs.web.page.viewer.report_html import inline_modules, report_html
 from meshpacs.web.page.viewer.stacks import text
 from meshpacs.web.users import UserRole
@@ -69,7 +60,7 @@ class ExportViews(Views):
     async def export(self, request: Request) -> ASGIApp:
         """Send the chosen studies."""
         form = await read_form(request)
-        chosen = filled(form, "study")
+        chosen = form.filled("study")
         if not chosen:
             return await self.show(request, none_chosen=True)
         if "deidentify" in form:

@@ -32,6 +32,7 @@ from meshpacs.query.order import COLUMNS, position_of
 from meshpacs.query.query import MemberAnswer, Position, Query, ReaderLimits, Status
 from meshpacs.typed.modalities import MODALITIES
 from meshpacs.web.admin_json import EventStream
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.studies.study_filters import (
     PERIODS,
     X_RAY,
@@ -49,7 +50,6 @@ from meshpacs.web.page.view_base import (
     caller_of,
     get,
     post,
-    read_form,
     redirect,
     session_of,
     texts_of,

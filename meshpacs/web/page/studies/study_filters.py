@@ -17,7 +17,7 @@ from meshpacs.query.query import Order, Position
 from meshpacs.query.typed_search import TypedSearch, read_search
 from meshpacs.query.typed_text import with_text
 from meshpacs.typed.modalities import codes_of, searched_codes
-from meshpacs.web.page.view_base import day_in
+from meshpacs.web.page.forms import day_in
 
 PERIODS = {"today": 1, "week": 7, "year": 366}
 """The number of days that each period lists; any other period means all time."""

@@ -11,7 +11,8 @@ from meshpacs.dicom.scp.study_sender import send_studies
 from meshpacs.node.core.routes import SendEvents
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.web.admin_json import EventStream
-from meshpacs.web.page.view_base import Views, post, read_form, texts_of
+from meshpacs.web.page.forms import read_form
+from meshpacs.web.page.view_base import Views, post, texts_of
 from meshpacs.web.users import UserRole
 
 

@@ -14,6 +14,7 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.version_choices import correcting_choices, was_corrected
 from meshpacs.node.corrections.views import VersionsView
 from meshpacs.query.query import Query
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
@@ -23,7 +24,6 @@ from meshpacs.web.page.view_base import (
     get,
     is_from_todo,
     post,
-    read_form,
     redirect,
     texts_of,
 )

@@ -12,20 +12,11 @@ from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.practice_software.hl7.departments import departments
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.node.audit.messages import Event
+from meshpacs.web.page.forms import choice, read_form
 from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.todo.conflicts import conflict_details
 from meshpacs.web.page.todo.items import Items, items_for
-from meshpacs.web.page.view_base import (
-    HEADERS,
-    PageWriter,
-    Views,
-    caller_of,
-    choice,
-    get,
-    post,
-    read_form,
-    redirect,
-)
+from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, caller_of, get, post, redirect
 from meshpacs.web.page.worklist.practice import SHOWN, practice_rows
 from meshpacs.web.users import UserRole
 

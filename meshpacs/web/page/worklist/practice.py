@@ -19,8 +19,9 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.findings import entry_findings
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.study_rows import StudyRow, study_row
-from meshpacs.web.page.view_base import Views, get, is_from_todo, post, read_form, redirect
+from meshpacs.web.page.view_base import Views, get, is_from_todo, post, redirect
 from meshpacs.web.users import UserRole
 
 SHOWN = 100

@@ -50,21 +50,11 @@ from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
 from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
+from meshpacs.web.page.forms import day_in, decision_in, read_form
 from meshpacs.web.page.rejected_match import after_rejection
 from meshpacs.web.page.study_rows import Candidate, StudyRow, candidates, study_row
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import (
-    HEADERS,
-    Views,
-    caller_of,
-    day_in,
-    decision_in,
-    get,
-    post,
-    read_form,
-    redirect,
-    texts_of,
-)
+from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post, redirect, texts_of
 from meshpacs.web.users import UserRole
 
 PRIORS_SHOWN = 3
