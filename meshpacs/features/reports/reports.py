@@ -39,7 +39,7 @@ from meshpacs.features.reports.study_digest import (
     check_unchanged,
     series_and_modalities,
 )
-from meshpacs.features.reports.submissions import SIGNED, Submissions
+from meshpacs.features.reports.submissions import Submissions
 from meshpacs.features.reports.versions import Lineage
 from meshpacs.features.reports.views import (
     DraftView,
@@ -51,7 +51,7 @@ from meshpacs.features.reports.views import (
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.audit.audit_log import AuditLog
-from meshpacs.node.audit.messages import Event
+from meshpacs.node.audit.messages import SIGNED, Event
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals

@@ -27,7 +27,7 @@ from meshpacs.features.reports.views import ReportView
 from meshpacs.mesh.protocol.messages import ReportAnswer, SubmitReport
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
-from meshpacs.node.audit.messages import Event
+from meshpacs.node.audit.messages import SIGNED, Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.decisions.node_decisions import NodeDecisions
@@ -46,9 +46,6 @@ ANSWER_S = 30.0
 
 REFUSED_S = 600.0
 """Seconds after which refused reports are submitted again: a restriction can end."""
-
-SIGNED = "signed a report"
-"""The detail of the audit entry for a signed report."""
 
 
 def erased_version(notes: NoteStore, study_uid: str, origin: NodeId, *, final: bool = False) -> int:

@@ -41,7 +41,14 @@ from meshpacs.dataset.attributes import (
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.signed_notes.study_notes import Act, StudyNote
 from meshpacs.node.audit.browsing import AuditFilter, Position
-from meshpacs.node.audit.messages import Entry, Event, access_view, audit_message, listing_of
+from meshpacs.node.audit.messages import (
+    UPLOADED,
+    Entry,
+    Event,
+    access_view,
+    audit_message,
+    listing_of,
+)
 from meshpacs.node.audit.views import AccessCheckView, AccessView
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.patients.matching_priors import are_namesakes
@@ -157,7 +164,7 @@ class AuditLog:
         action happened earlier.
         """
         user = acting_user() if user is None else user
-        if study_uid and event in (Event.OPENED, Event.SENT):
+        if study_uid and (event in (Event.OPENED, Event.SENT) or detail == UPLOADED):
             key = (event, user, clinic, study_uid, detail)
             now_s = trio.current_time()
             known_s = self._recent.pop(key, -SAME_ACCESS_S)
@@ -384,7 +391,7 @@ class AuditLog:
 
         def entries() -> Iterator[tuple[Position, AccessView]]:
             texts, is_about = self._selection(self.studies_of(number), number, may_be)
-            texts = texts or [wanted.study_uid or wanted.event]
+            texts = texts or wanted.texts()
             encoded = [msgspec.json.encode(text)[1:-1] for text in texts]
             for file in reversed(self._files()):
                 if not wanted.may_be_in(file.stem) or (before and file.stem > before[0]):

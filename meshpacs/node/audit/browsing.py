@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 from meshpacs.common.ids import Micros
 from meshpacs.common.structs import Frozen
+from meshpacs.node.audit.kinds import kind_of, texts_of_kind
 from meshpacs.node.audit.views import AccessView
 
 Position = tuple[str, int]
@@ -24,8 +25,8 @@ class AuditFilter(Frozen):
     study_uid: str = ""
     user: str = ""
     """A part of the user's name, ignoring case."""
-    event: str = ""
-    """The event's name, as in `AccessView`."""
+    kind: str = ""
+    """One of `KINDS`."""
     since_us: Micros = 0
     before_us: Micros = 0
 
@@ -33,10 +34,14 @@ class AuditFilter(Frozen):
         """Whether an entry passes all filters but `patient_id`, which depends on other entries."""
         return (
             self.study_uid in ("", view.study_uid)
-            and self.event in ("", view.event)
+            and self.kind in ("", kind_of(view))
             and self.user.casefold() in view.user.casefold()
             and self.since_us <= view.at_us < (self.before_us or view.at_us + 1)
         )
+
+    def texts(self) -> list[str]:
+        """The line of each matching entry contains one of these texts."""
+        return texts_of_kind(self.kind) if self.kind and not self.study_uid else [self.study_uid]
 
     def may_be_in(self, file: str) -> bool:
         """Whether a file can have matching entries.

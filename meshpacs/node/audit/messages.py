@@ -31,6 +31,15 @@ SIGNED_OUT = "signed out"
 NOT_ALLOWED = "not allowed: "
 """The prefix of the detail of a request that a role forbids."""
 
+# Further details, or their beginnings, by which `kinds.py` names an entry
+EMERGENCY = "emergency: "
+RESTRICTED_HERE = "restricted to this clinic"
+RESTRICTED_ELSEWHERE = "restricted to another clinic"
+RESTRICTION_LIFTED = "not restricted to this clinic any more"
+ERASURE_SIGNED = "erasure signed: "
+UPLOADED = "uploaded in the web page"
+SIGNED = "signed a report"
+
 
 def listing_of(owner: NodeId) -> str:
     """The prefix of the detail in entries that count how many of an owner's studies were listed."""
@@ -47,7 +56,7 @@ class Event(Enum):
     """Received from another clinic before any user has asked for it."""
     EXPORTED = ("110106", "Export", "R")
     IMPORTED = ("110107", "Import", "C")
-    """A user has attached a document or a photo."""
+    """A user has uploaded images, attached a document or a photo, or signed a report."""
     DELETED = ("110105", "DICOM Study Deleted", "D")
     SIGNED_IN = ("110114", "User Authentication", "E")
     CHANGED = ("110113", "Security Alert", "E")

@@ -14,6 +14,7 @@ from xml.etree.ElementTree import Element, SubElement, tostring
 
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.audit.messages import (
+    EMERGENCY,
     NOT_ALLOWED,
     OTHER,
     PATIENT,
@@ -30,7 +31,7 @@ DESTINATION = "110152"
 DESTINATION_MEDIA = "110154"
 SOURCE_MEDIA = "110155"
 LOGIN = "110122"
-EMERGENCY = "110127"
+OVERRIDE = "110127"
 SOFTWARE = "110131"
 OBJECT = "110135"
 USER = "110137"
@@ -42,7 +43,7 @@ SEARCH = "10"
 MEANINGS = {
     SOURCE: "Source Role ID", DESTINATION: "Destination Role ID",
     DESTINATION_MEDIA: "Destination Media", SOURCE_MEDIA: "Source Media", URI_MEDIA: "URI",
-    LOGIN: "Login", EMERGENCY: "Emergency Override Started", SOFTWARE: "Software Configuration",
+    LOGIN: "Login", OVERRIDE: "Emergency Override Started", SOFTWARE: "Software Configuration",
     LOGOUT: "Logout", RESTRICTED: "Use of Restricted Function",
     OBJECT: "Object Security Attributes Changed", USER: "User Security Attributes Changed",
     STUDY: "Study Instance UID", PATIENT: "Patient Number", SEARCH: "Search Criteria", OTHER: "URI",
@@ -104,8 +105,8 @@ def _event_type(event: Event, entry: AccessView) -> str:
         return ""
     if entry.detail.startswith(NOT_ALLOWED):
         return RESTRICTED
-    if entry.detail.startswith("emergency:"):
-        return EMERGENCY
+    if entry.detail.startswith(EMERGENCY):
+        return OVERRIDE
     if entry.study_uid or entry.patient_id:
         return OBJECT
     return USER if entry.detail.startswith(("user ", "token ")) else SOFTWARE

@@ -38,6 +38,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
     parts_of,
 )
 from meshpacs.node.audit.audit_log import patient_of
+from meshpacs.node.audit.messages import RESTRICTED_ELSEWHERE
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import POLL_S, Changed, StudyChanges
 from meshpacs.node.core.study_events import RemovedStudy
@@ -300,14 +301,7 @@ class ErasedCopies(Component):
                 self._context.revision.advance()
                 self._exchange.applied_studies += 1
                 await self._store.call(self._store.table.reset_hours, study)
-                acts = {erasure.note.act for erasure in self._store.table.notes.erasures(study)}
-                reason = "erased at all clinics"
-                if Act.RESTRICT in acts:
-                    reason = "restricted to another clinic"
-                elif all(
-                    parts_of(erasure.note) for erasure in self._store.table.notes.erasures(study)
-                ):
-                    reason = f"{counted(count, 'instance', 'instances')} erased at all clinics"
+                reason = _why_hidden(self._store.table.notes.erasures(study), count)
                 await self._context.events.erased.tell(RemovedStudy(study_uid, patient, reason))
         return not own
 
@@ -620,3 +614,14 @@ class ErasedCopies(Component):
             await self._store.write(Act.BATCH_RECEIPT, batch.digest, sealed=sealed, after_s=after_s)
             signers[NodeId(batch.note.by)] = None
         self._exchange.contact(signers)
+
+
+def _why_hidden(erasures: Collection[SignedNote], instances: int) -> str:
+    """The detail of the audit entry for instances that these notes have hidden."""
+    if any(erasure.note.act is Act.RESTRICT for erasure in erasures):
+        return RESTRICTED_ELSEWHERE
+    detail = "erased at all clinics"
+    if all(parts_of(erasure.note) for erasure in erasures):
+        detail = f"{counted(instances, 'instance', 'instances')} {detail}"
+    reasons = ", ".join(sorted({erasure.note.reason for erasure in erasures} - {""}))
+    return f"{detail}: {reasons}" if reasons else detail

@@ -6,29 +6,32 @@ does not pass the studies on, and removes them after a day.
 
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from math import inf
 
 import trio
 
 from meshpacs.common.acting_user import ActingUser, acting_user
-from meshpacs.common.errors import LocalFault, PeerFault
+from meshpacs.common.errors import LocalFault, MeshError, PeerFault
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.logger import log
+from meshpacs.common.patient_id import PatientId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import Worker
 from meshpacs.dataset import attributes
-from meshpacs.dataset.attributes import first_text
+from meshpacs.dataset.attributes import Level, first_text
 from meshpacs.mesh.protocol.messages import DeclareEmergency, EmergencyAccess
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.audit.audit_log import AuditLog
-from meshpacs.node.audit.messages import Event
+from meshpacs.node.audit.messages import EMERGENCY, Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.outgoing.gate import Gate, OtherMember
+from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.restrictions.emergency_file import BorrowedStudy, OpenedPatient, OpenEmergencies
 from meshpacs.node.restrictions.emergency_queries import (
@@ -41,6 +44,7 @@ from meshpacs.node.restrictions.emergency_queries import (
 )
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.search.finder import Finder
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.naming import named_in
@@ -89,6 +93,7 @@ class Emergencies(Component):
     _audit: AuditLog
     _access: ReadAccess
     _gate: Gate
+    _finder: Finder
     _ask_stranger: Callable[[Sequence[DeclareEmergency], Link], Awaitable[list[EmergencyAccess]]]
     """Sends requests that only a member with their patient can read (PROTOCOL 5.15)."""
 
@@ -155,7 +160,7 @@ class Emergencies(Component):
         if studies:
             await self._restrictions.change(lambda now: _borrow(now, studies, until_s))
             await self._erasures.erased_copies.apply()  # a copy that was hidden here is shown again
-        self._audit.note(Event.CHANGED, detail=f"emergency: {reason}")
+        await self._audit_request(requests, studies, reason)
         silent = (node for node in nodes if isinstance(found[node], NoAnswer))
         return EmergencyView(
             studies=len(studies),
@@ -163,6 +168,27 @@ class Emergencies(Component):
             unclear=any(answer.unclear for answer in answers),
             silent=tuple(sorted(map(self._context.name_of, silent))),
         )
+
+    async def _audit_request(
+        self, requests: Sequence[Query], opened: Collection[str], reason: str
+    ) -> None:
+        """Record this clinic's request under each Patient ID that it has made readable."""
+        if opened:
+            requests = [Query(Level.STUDY, ((attributes.STUDY_INSTANCE_UID, tuple(opened)),))]
+        returned = (
+            attributes.PATIENT_ID,
+            attributes.ISSUER_OF_PATIENT_ID,
+            attributes.STUDY_INSTANCE_UID,
+        )
+        patients: set[PatientId] = set()
+        try:
+            with suppress(MeshError):
+                for query in requests:
+                    found = await self._finder.find_quickly(replace(query, returns=returned))
+                    patients |= {patient_id_in(match.record) for match in found.matches}
+        finally:
+            for patient in sorted(patients) or (None,):
+                self._audit.note(Event.CHANGED, patient=patient, detail=EMERGENCY + reason)
 
     async def _grant(self, node: NodeId, request: Query, user: str, reason: str) -> None:
         """Let a clinic that may not browse read the patient or the study of its request."""
@@ -243,7 +269,7 @@ class Emergencies(Component):
                 clinic=clinic,
                 user=ActingUser(user),
                 patient=restricted[study_uid],
-                detail=f"emergency: {reason}",
+                detail=EMERGENCY + reason,
             )
         await self._audit.write()  # before anything is sent
         log.warning("emergency_access", peer=short(node), patients=len(patients))

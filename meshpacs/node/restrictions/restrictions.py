@@ -15,7 +15,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import replace
 from meshpacs.mesh.signed_notes.study_notes import ALL_VERSIONS, Act, Erasure, ErasureState
-from meshpacs.node.audit.messages import Event
+from meshpacs.node.audit.messages import RESTRICTED_HERE, RESTRICTION_LIFTED, Event
 from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
 from meshpacs.node.patients.patients import may_be, parse_patient_id
@@ -47,7 +47,7 @@ class Restrictions(Objections):
     STUDY_ACT = Act.RESTRICT
     PATIENT_ACT = Act.PATIENT
     WORKERS = "restrictions", "restricted_copy_search"
-    AUDITED = "restricted to this clinic"
+    AUDITED = RESTRICTED_HERE
 
     _erasures: Erasures
     _gate: Gate
@@ -135,9 +135,7 @@ class Restrictions(Objections):
             if not entry and not released:
                 raise self._not_restricted(patient, before)
         self._exchange.contact()
-        self._audit.note(
-            Event.CHANGED, patient=patient, detail="not restricted to this clinic any more"
-        )
+        self._audit.note(Event.CHANGED, patient=patient, detail=RESTRICTION_LIFTED)
         after = await self.coverage()
         archive = self._context.archive
         free = (studies | released) - after.studies.keys()

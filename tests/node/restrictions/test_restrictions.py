@@ -77,6 +77,9 @@ async def test_an_emergency_opens_them_for_a_day_and_is_recorded(tmp_path, monke
         by_name = Query(Level.STUDY, ((PATIENT_NAME, ("Muster^Anna",)),))
         opened = await sued.service.emergencies.declare([by_name], "unconscious after an accident")
         assert (opened.studies, opened.silent) == (1, ())
+        (asked,) = await sued.service.audit.who("7", "")
+        assert (asked.user, asked.issuer) == ("Eva Muster", "NORD")
+        assert asked.detail == "emergency: unconscious after an accident"
         assert uids(await sued.find()) == [STUDY]
         assert (await sued.fetch(STUDY)).instances == 1
         assert not (await west.find()).matches, "neither holder tells others"

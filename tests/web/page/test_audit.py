@@ -11,7 +11,9 @@ from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.table_files import csv_text
 from meshpacs.node.audit import audit_log
+from meshpacs.node.audit.kinds import KINDS
 from meshpacs.node.audit.messages import Event
+from meshpacs.web.page.texts import texts_in
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
@@ -56,7 +58,7 @@ async def test_pages_have_each_entry_once_also_while_the_log_grows(browser, monk
         ({"patient": "P7", "until": "2025-02-20"}, [27, 17, 7]),
         ({"user": "ben", "since": "2025-01-31", "until": "2025-02-03"}, [19, 17]),
         ({"study": "1.2.3.4.5.1"}, [1]),
-        ({"event": "User Authentication"}, []),
+        ({"event": "signed_in"}, []),
         ({"patient": "<i>"}, []),
     ],
 )
@@ -70,6 +72,32 @@ async def test_the_reason_of_an_erasure_does_not_make_it_a_prefetch(browser):
     for event in (Event.DELETED, Event.PREFETCHED):
         browser.node.audit.note(event, "1.9", patient=PatientId("P", ""), detail="prefetch from S")
     assert (await browser.get("/settings/audit")).body.decode().count("<td>Prefetched") == 1
+
+
+@pytest.mark.parametrize(
+    ("event", "detail", "kind", "name"),
+    [
+        (Event.CHANGED, "emergency: stroke", "emergency", "Emergency access"),
+        (Event.CHANGED, "restricted to this clinic", "restricted", "Restricted"),
+        (Event.DELETED, "restricted to another clinic", "restricted", "Restricted"),
+        (Event.IMPORTED, "uploaded in the web page", "uploaded", "Uploaded"),
+        (Event.DELETED, "emergency: a typed reason", "deleted", "Deleted or erased"),
+    ],
+)
+async def test_an_entry_is_named_and_found_by_its_kind(browser, event, detail, kind, name):
+    browser.node.audit.note(event, "1.2.3.4.5.999", patient=PatientId("Q", ""), detail=detail)
+    for form, days in [
+        ({"event": kind}, [999]),
+        ({"event": "changed"}, []),
+        ({"event": kind, "patient": "Q"}, [999]),
+    ]:
+        path = (await browser.post("/settings/audit", form)).headers["location"]
+        assert (await listed(browser, path))[0] == days
+    assert f"<td>{name}<" in (await browser.get(path)).body.decode()
+
+
+def test_each_kind_has_a_name():
+    assert set(KINDS) <= texts_in("en").section("audit").keys()
 
 
 async def test_a_forgotten_filter_or_a_wrong_date_is_refused(browser):

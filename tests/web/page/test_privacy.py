@@ -91,7 +91,7 @@ async def test_a_study_is_erased_after_its_plan_unless_it_is_held_and_can_come_b
     assert await browser.node.references("1.1")
     for detail in ("legal hold placed: legal", "legal hold ended", "erasure stopped"):
         assert ("eva", detail) in await details(browser)
-    assert ("eva", "erased at all clinics") in await details(browser)
+    assert ("eva", f"erased at all clinics: {reason['reason']}") in await details(browser)
     foreign = await browser.post("/privacy/study/1.2/erase", reason)
     assert "is owned by &lt;i&gt;South" in text(foreign, 400)
 

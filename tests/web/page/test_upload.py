@@ -70,6 +70,9 @@ async def test_a_foreign_number_keeps_its_issuer_and_can_be_linked(browser):
     stored = await _upload(browser, file, answer)
     assert (stored.json["result"], stored.json["study"]) == ("stored", "1.2.826.0.1.2")
     assert stored.json["title"].startswith("Muster, Anna")
+    await _upload(browser, file, answer)
+    entries = await browser.node.audit.who("9", "")
+    assert [entry.user for entry in entries if entry.event == "Import"] == ["eva"]
     # Another patient on the same CD is asked for again.
     other = _of_patient(instance(2, study="1.2.826.0.1.2"), b"8 ")
     assert "ask" in (await _upload(browser, other, answer)).json

@@ -14,9 +14,9 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.common.table_files import csv_text
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.features.reports.submissions import SIGNED
 from meshpacs.node.audit.browsing import COLUMNS, AuditFilter, csv_rows
-from meshpacs.node.audit.messages import NAMED, PREFETCHED_FROM, Event
+from meshpacs.node.audit.kinds import KINDS, kind_of
+from meshpacs.node.audit.messages import Event
 from meshpacs.node.audit.views import AccessState, AccessView
 from meshpacs.web.page.forms import day_in, read_form
 from meshpacs.web.page.settings.settings import settings_page
@@ -24,6 +24,7 @@ from meshpacs.web.page.study_rows import issuer_name, study_row
 from meshpacs.web.page.study_titles import own_study_titles
 from meshpacs.web.page.view_base import (
     HEADERS,
+    Effect,
     Views,
     caller_of,
     csv_delimiter,
@@ -41,9 +42,6 @@ ROWS = 100
 ROWS_AT_ONCE = 2000
 """Entries of an export that are written together."""
 
-EVENTS = {event.value[1]: event.name.lower() for event in Event if event is not Event.PREFETCHED}
-"""The key of each event's text in the page's catalogue, by the event's wording in the log."""
-
 
 class KeptFilter(Frozen):
     """A filter that is kept in the session, because a Patient ID must not appear in a URL."""
@@ -55,14 +53,14 @@ class KeptFilter(Frozen):
 class AuditViews(Views):
     """Shows the audit log, as `meshpacs audit who` and `audit check` do."""
 
-    @post("/settings/audit", UserRole.ADMINISTRATOR)
+    @post("/settings/audit", UserRole.ADMINISTRATOR, Effect.READS)
     async def keep_filter(self, request: Request) -> Response:
         fields = {name: text.strip() for name, text in (await read_form(request)).items()}
         wanted = AuditFilter(
             patient_id=fields.get("patient", ""),
             study_uid=fields.get("study", ""),
             user=fields.get("user", ""),
-            event=fields.get("event", ""),
+            kind=fields.get("event", ""),
             since_us=_midnight(fields.get("since", ""), 0),
             before_us=_midnight(fields.get("until", ""), 1),
         )
@@ -93,11 +91,10 @@ class AuditViews(Views):
             entries=shown,
             studies=await own_study_titles(self._node, texts_of(request), studies),
             issuers=issuers,
-            is_signature=_is_signature,
             older="{}_{}".format(*page[ROWS - 1][0]) if len(page) > ROWS else "",
             is_first=before is None,
-            events=EVENTS,
-            prefetched_from=PREFETCHED_FROM,
+            kinds=KINDS,
+            kind_of=kind_of,
             checked=await self._node.audit.check() if "check" in query else None,
         )
 
@@ -122,13 +119,13 @@ class AuditViews(Views):
 
         entries: dict[object, AccessView] = {}
         for at, access in enumerate(found.accesses):
-            if access.detail == NAMED:  # every holder records a grant, and each spelling makes one
+            if kind_of(access) == "named":  # each holder and each spelling records a grant
                 day = datetime.fromtimestamp(access.at_us / SECOND, UTC).astimezone().date()
                 user = "" if access.clinic else access.user
                 entries.setdefault(
                     (access.study_uid, access.clinic or access.record_of, user, day), access
                 )
-            elif EVENTS.get(access.event) != "asked":
+            elif kind_of(access) != "asked":
                 entries[at] = access
         partial = (c for c in found.clinics if c.truncated or c.state is not AccessState.ANSWERED)
         return self._writer.page(
@@ -139,9 +136,7 @@ class AuditViews(Views):
             studies=studies,
             entries=list(entries.values()),
             missing=[clinic.name for clinic in partial],
-            events=EVENTS,
-            named=NAMED,
-            is_signature=_is_signature,
+            kind_of=kind_of,
             dated=dated,
             now_us=node.context.clock.wall(),
             clinic_name=node.context.config.config.name,
@@ -165,11 +160,6 @@ class AuditViews(Views):
 
         headers = HEADERS | {"Content-Disposition": 'attachment; filename="audit-log.csv"'}
         return StreamingResponse(pieces(), 200, headers, "text/csv")
-
-
-def _is_signature(entry: AccessView) -> bool:
-    """Whether a report was signed. DICOM has no event for that, so it is logged as an import."""
-    return EVENTS.get(entry.event) == "imported" and entry.detail == SIGNED
 
 
 def _filter_of(request: Request) -> KeptFilter:
