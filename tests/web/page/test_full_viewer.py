@@ -100,7 +100,7 @@ async def test_an_administrator_uploads_the_tested_package_and_no_other(
     assert "getestet ist aber die Version 4.0" in refused.json["what"]
     assert (await person.get("/app.js")).status == 404
 
-    assert (await upload(person, package)).json == {"version": "4.0"}
+    assert (await upload(person, package)).status == 303
     assert (await person.get("/app.js")).body == b"4.0"
     assert b"OHIF 4.0 is in use" in (await person.get("/settings/viewer")).body
     await person.post("/settings/viewer/remove")

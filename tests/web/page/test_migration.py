@@ -22,7 +22,6 @@ async def test_a_migration_is_started_shown_verified_and_released(tmp_path):
         form = {"action": "start", "source": "http://127.0.0.1/old", "user": "<i>"}
         refused = await browser.post(PATH, form | {"hours": "at night", "secret": "hush"})
         assert refused.status == 400
-        assert b">at night</textarea>" in refused.body
         assert b"hush" not in refused.body
         assert (await browser.post(PATH, form | {"secret": "hush"})).status == 303
         await view_when(migration)
@@ -38,8 +37,8 @@ async def test_a_migration_is_started_shown_verified_and_released(tmp_path):
         await browser.post(PATH, form)
         await view_when(migration)
         assert b"OLD cannot read its file." in (await browser.get(f"{PATH}/state")).body
-        await browser.post(PATH, {"action": "release"})
-        await browser.post(PATH, {"action": "stop"})
+        await browser.post(f"{PATH}/release")
+        await browser.post(f"{PATH}/stop")
         assert (await migration.view()).unreleased == 0
         assert "hush" not in node.home.migration_file.read_text()
 
@@ -56,9 +55,9 @@ async def test_a_study_under_another_patient_id_is_named_and_released_by_itself(
         assert "Der Patient einer Studie muss geprüft werden" in page
         assert "weicht von den Dateien ab: PatientID." in page
         assert (await browser.get(re.search(r'href="([^"]+1\.1)"', page)[1])).status == 200
-        await browser.post(PATH, {"action": "release"})
+        await browser.post(f"{PATH}/release")
         assert (await migration.view()).unreleased == 1
-        await browser.post(PATH, {"action": "release", "study": "1.1"})
+        await browser.post(f"{PATH}/release", {"study": "1.1"})
         assert (await migration.view()).unreleased == 0
 
 
@@ -67,4 +66,4 @@ async def test_staff_cannot_release(tmp_path):
         node = await mesh.founder()
         browser = Browser(node.service, node.home.folder, UserRole.STAFF)
         await browser.sign_in()
-        assert (await browser.post(PATH, {"action": "release"})).status == 403
+        assert (await browser.post(f"{PATH}/release")).status == 403

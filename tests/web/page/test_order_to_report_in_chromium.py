@@ -109,7 +109,7 @@ def practices(tmp_path):
 def save_setting(page, key, value):
     page.locator(f"[name='{key}']").fill(value)
     page.get_by_role("button", name="Save").click()
-    page.wait_for_url("**done=saved")
+    page.locator(".confirmation").wait_for()
 
 
 def read_with_a_colleague(page, link, south, open_page):

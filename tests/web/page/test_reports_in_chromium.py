@@ -40,6 +40,7 @@ def test_a_report_is_written_signed_and_printed(clinics, open_page, study):
     settings = open_page(clinics[0], "/settings/clinic")
     settings.get_by_label("Letterhead").fill("Radiology <North>\n1 Main Street, Northtown")
     settings.get_by_role("button", name="Save").click()
+    settings.locator(".confirmation").wait_for()
     page = open_page(clinics[0], study, role="staff")
     page.on("dialog", lambda dialog: dialog.accept())
     expect(page.locator("[data-part=state]")).to_be_hidden()

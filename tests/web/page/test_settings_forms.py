@@ -2,16 +2,18 @@
 
 import html
 import re
+from unittest.mock import Mock
 
 import pytest
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.dicom import x509_certificates
 from meshpacs.dicom.access_control import AccessControl
 from meshpacs.dicom.ae_registry import AeRegistry, read_ae_registry
 from meshpacs.dicom.protocol.pdu import APPLICATION_CONTEXT
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.config import SETTINGS
-from meshpacs.node.core.config_file import load_config
+from meshpacs.node.core.config_file import FIELDS, load_config
 from meshpacs.node.health import notifier
 from meshpacs.web.page.settings import settings_forms
 from meshpacs.web.page.texts import texts_in
@@ -88,18 +90,44 @@ async def test_a_setting_is_saved_with_the_comments_and_a_restart_is_offered(bro
     assert re.search(r"(?s)/settings/restart.*the Issuer of Patient ID\.", page)
     waiting = (await browser.post("/settings/restart", {"form": "clinic"})).body.decode()
     assert browser.node.restarting
-    assert (await browser.get(re.search(r'data-ready="([^"]+)', waiting)[1])).status == 202
+    started = html.unescape(re.search(r'data-live="([^"]+)', waiting)[1])
+    assert (await browser.get(started)).status == 204
+    assert (await browser.get("/started?next=//other.example")).headers["location"] == "/"
 
 
-async def test_an_invalid_value_is_explained_in_german_and_stays_in_the_form(browser):
+async def test_an_invalid_value_is_explained_in_german(browser):
     changes = {"copies.least": "5", "copies.most": "3", "copies.limits": ""}
     reply = await save(browser, "replication", changes, accept_language="de")
     assert reply.status == 400
     assert "hätten weniger Kopien (3) als andere (5)" in reply.body.decode()
-    assert 'name="copies.least" type="number" value="5"' in reply.body.decode()
     for form, field in (("mail", "recipients"), ("backup", "backup.folder"), ("network", "title")):
         reply = await save(browser, form, {field: HTML})
         assert (reply.status, HTML in reply.body.decode()) == (400, False)
+
+
+async def test_an_error_names_the_field_and_not_the_file(browser):
+    for form, changes, language, said in (
+        ("mail", {"recipients": "eva"}, "en", "Recipients: 'eva' is not a mail address."),
+        ("mail", {"recipients": "eva", "test": "on"}, "de", "Empfänger: "),
+        ("mail", {"webhook": "ftp://x"}, "en", "Webhook is not a usable address."),
+        ("replication", {"copies.limits": "mon"}, "en", "Limits for replication: "),
+    ):
+        headers = {"accept": "application/json", "accept_language": language}
+        error = (await save(browser, form, changes, **headers)).json
+        assert error["what"].startswith(said)
+        assert not re.search(r"toml|notify|copies\.", error["html"])
+
+
+def test_each_label_is_that_of_a_setting():
+    for key, label in settings_forms.LABELS.items():
+        assert key in FIELDS
+        assert texts_in("en")(label)
+
+
+async def test_a_failed_test_message_saves_nothing(browser, monkeypatch):
+    monkeypatch.setattr(notifier, "send_mail", Mock(side_effect=Unavailable("No answer.")))
+    reply = await save(browser, "mail", {"recipients": "a@example.org", "test": "on"})
+    assert (reply.status, load_config(browser.home.config).notify_mail) == (400, ())
 
 
 async def test_forms_read_lists_and_limits_as_commands_do(browser):
@@ -153,8 +181,8 @@ async def test_the_mail_password_is_never_shown_nor_sent_to_another_server(brows
     account = {"recipients": "a@example.org; b@example.org", "server": "mail.example.org"}
     await save(browser, "mail", account | {"user": "e@x", "password": "s:ecret/", "port": ""})
     assert b"ecret" not in (await browser.get("/settings/mail")).body
-    tested = await save(browser, "mail", {"scheme": "smtps", "test": "on"})
-    assert tested.headers["location"].endswith("done=tested")
+    await save(browser, "mail", {"scheme": "smtps", "test": "on"})
+    assert b"was accepted for delivery" in (await browser.get("/settings/mail")).body
     await save(browser, "mail", {"server": "other.example.org", "test": "on"})
     assert sent == [
         "smtps://e%40x:s%3Aecret%2F@mail.example.org",
@@ -237,7 +265,7 @@ async def test_a_refused_caller_is_offered_for_approval(browser):
 async def test_only_administrators_reach_these_views(browser):
     reading = [f"/settings/{name}" for name in (*FORMS, "privacy", "audit")]
     others = ["/settings/audit.csv", "/settings/authority.pem", "/settings/backup/state"]
-    others += ["/settings/started", "/machines/callers", "/setup/modality", "/mesh/revoke"]
+    others += ["/machines/callers", "/setup/modality", "/mesh/revoke"]
     others += ["/privacy/study/1.2", "/privacy/patient/1.2"]
     changing = [f"/settings/{name}" for name in (*FORMS, "audit", "restart", "backup/start")]
     changing += ["/machines/approve", "/mesh/revoke", "/privacy/restrict", "/privacy/erasures"]

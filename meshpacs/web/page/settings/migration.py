@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator, Mapping
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.typed_keys import plain_key
+from meshpacs.features.migration.views import MigrationView
 from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.view_base import HEADERS, Views, get, post, redirect
+from meshpacs.web.page.view_base import HEADERS, Views, done, get, post
 from meshpacs.web.users import UserRole
 
 
@@ -17,24 +17,11 @@ class MigrationViews(Views):
     """Runs a migration, as `meshpacs migrate` does."""
 
     @get("/settings/migration", UserRole.ADMINISTRATOR)
-    async def show(
-        self,
-        request: Request,
-        error: MeshError | None = None,
-        typed: Mapping[str, str] | None = None,
-    ) -> Response:
-        """Show the state, and the form with the current settings or with the typed values."""
+    async def show(self, request: Request) -> Response:
+        """Show the state, and the form with the current settings."""
         view = await self._node.migration.view()
-        fields = typed or {
-            "source": view.source,
-            "user": view.user,
-            "hours": "\n".join(view.hours),
-            "speed": "\n".join(view.speed),
-            "follow": "on" if view.follow else "",
-            "release_new": "on" if view.release_new else "",
-        }
         template = "settings_migration.html"
-        return settings_page(self._writer, request, template, error, view=view, fields=fields)
+        return settings_page(self._writer, request, template, view=view, fields=_fields(view))
 
     @get("/settings/migration/state", UserRole.ADMINISTRATOR)
     async def state(self, request: Request) -> Response:
@@ -43,26 +30,31 @@ class MigrationViews(Views):
         return self._writer.page(request, "migration_state.html", view=view)
 
     @post("/settings/migration", UserRole.ADMINISTRATOR)
-    async def change(self, request: Request) -> Response:
-        """Start, verify or stop the migration, or release its studies."""
+    async def start(self, request: Request) -> Response:
+        """Start to copy or to verify."""
         form = await read_form(request)
-        migration = self._node.migration
-        action = form.get("action")
-        try:
-            if action in ("start", "verify"):
-                await self._start(form, verify=action == "verify")
-            elif action == "stop":
-                await migration.stop()
-            elif action == "release":
-                await migration.release([form["study"]] if "study" in form else None)
-            else:
-                raise LocalFault(
-                    "The submitted form is incomplete or invalid.",
-                    "Reload the page, and send it from there.",
-                )
-        except MeshError as error:
-            return await self.show(request, error, form if "source" in form else None)
-        return redirect(request, "/settings/migration")
+        verify = form.get("action") == "verify"
+        await self._start(form.merged(_fields(await self._node.migration.view())), verify=verify)
+        result = "migration.verify_started" if verify else "migration.copy_started"
+        return done(request, "/settings/migration", result)
+
+    @post("/settings/migration/stop", UserRole.ADMINISTRATOR)
+    async def stop(self, request: Request) -> Response:
+        form = await read_form(request)
+        view = await self._node.migration.view()
+        form.check((view.source, view.phase == "stopped"))
+        await self._node.migration.stop()
+        return done(request, "/settings/migration", "migration.has_stopped")
+
+    @post("/settings/migration/release", UserRole.ADMINISTRATOR)
+    async def release(self, request: Request) -> Response:
+        """Release one study whose patient was in doubt, or all others."""
+        form = await read_form(request)
+        view = await self._node.migration.view()
+        doubts = {study.study_uid: study.reason for study in view.undecided_studies}
+        form.check(doubts.get(form["study"]) if "study" in form else view.source)
+        count = await self._node.migration.release([form["study"]] if "study" in form else None)
+        return done(request, "/settings/migration", "migration.released", n=count)
 
     async def _start(self, form: Mapping[str, str], *, verify: bool) -> None:
         migration = self._node.migration
@@ -93,3 +85,15 @@ class MigrationViews(Views):
 
         headers = HEADERS | {"Content-Disposition": 'attachment; filename="migration.csv"'}
         return StreamingResponse(pieces(), 200, headers, "text/csv")
+
+
+def _fields(view: MigrationView) -> dict[str, str]:
+    """The form's field texts. The password is never shown."""
+    boxes = {"follow": view.follow, "release_new": view.release_new}
+    return {
+        "source": view.source,
+        "user": view.user,
+        "hours": "\n".join(view.hours),
+        "speed": "\n".join(view.speed),
+        **{name: "on" for name, is_ticked in boxes.items() if is_ticked},
+    }

@@ -4,7 +4,7 @@ from functools import partial
 
 import trio
 from starlette.requests import Request
-from starlette.responses import JSONResponse, Response
+from starlette.responses import Response
 
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import LocalFault
@@ -17,9 +17,18 @@ from meshpacs.features.forwarding.views import UNSENT
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.own_addresses import advertised
 from meshpacs.node.incoming.recent_callers import RecentCaller
-from meshpacs.web.page.forms import read_form
+from meshpacs.web.page.forms import Form, invalid_form, read_form
 from meshpacs.web.page.setup.setup import LAST_STEP, Step
-from meshpacs.web.page.view_base import HEADERS, Views, get, post, redirect, texts_of
+from meshpacs.web.page.view_base import (
+    Effect,
+    Views,
+    done,
+    get,
+    post,
+    redirect,
+    status_answer,
+    texts_of,
+)
 from meshpacs.web.users import UserRole
 
 SENDS = ("echo", "store", "commit")
@@ -76,7 +85,8 @@ class ModalityViews(Views):
             addresses=addresses,
             is_local=all(is_loopback(host) for host, _, _ in addresses),
             callers=[
-                (caller, _is_approved(caller, aes)) for caller in self._node.dicom_callers.all()
+                (caller, _is_approved(caller, aes), _entry(aes, caller.title, caller.host))
+                for caller in self._node.dicom_callers.all()
             ],
             **({"step": 0} | values),
         )
@@ -89,11 +99,14 @@ class ModalityViews(Views):
         host = form.get("host", "")
         if not (services := tuple(form.get("services", "").split())):
             raise LocalFault("No service is chosen.", "Choose the services that the AE may use.")
+        form.check(await self._listed(form))
         file = self._node.context.home.ae_registry_file
         await trio.to_thread.run_sync(partial(add_ae, file, title, host, services=services))
-        return redirect(request, LAST_STEP if "setup" in form else "/machines")
+        if "setup" in form:  # its list of callers confirms the approval
+            return redirect(request, LAST_STEP)
+        return done(request, "/machines", "modalities.added", title=title)
 
-    @post("/machines", UserRole.ADMINISTRATOR)
+    @post("/machines", UserRole.ADMINISTRATOR, Effect.ADDS)
     async def add(self, request: Request) -> Response:
         """Add an AE to the registry."""
         form = await read_form(request)
@@ -119,31 +132,38 @@ class ModalityViews(Views):
             shared="shared" in form,
             local_ids=False if "no_local_ids" in form else None,
         )
-        await trio.to_thread.run_sync(work)
-        return redirect(request, "/machines")
+        entry = await trio.to_thread.run_sync(work)
+        return done(request, "/machines", "modalities.added", title=entry.title)
 
     @post("/machines/local-ids", UserRole.ADMINISTRATOR)
     async def use_local_ids(self, request: Request) -> Response:
         """Give a listed workstation confirmed priors under this clinic's Patient IDs."""
         form = await read_form(request)
+        entry = await self._listed(form)
+        form.check(entry)
+        if entry is None:
+            raise invalid_form()
         file = self._node.context.home.ae_registry_file
-        title = form.get("title", "")
-        host = form.get("host", "")
-        listed = await trio.to_thread.run_sync(read_ae_registry, file)
-        if any((entry.title, entry.host) == (title, host) for entry in listed):
-            await trio.to_thread.run_sync(partial(add_ae, file, title, host, local_ids=True))
-        return redirect(request, "/machines")
+        change = partial(add_ae, file, entry.title, entry.host, local_ids=True)
+        await trio.to_thread.run_sync(change)
+        return done(request, "/machines", "modalities.uses_local_ids", title=entry.title)
 
     @post("/machines/remove", UserRole.ADMINISTRATOR)
     async def remove(self, request: Request) -> Response:
         form = await read_form(request)
+        form.check(await self._listed(form))
         file = self._node.context.home.ae_registry_file
         title = form.get("title", "")
-        host = form.get("host", "")
-        await trio.to_thread.run_sync(remove_ae, file, title, host)
-        return redirect(request, "/machines")
+        await trio.to_thread.run_sync(remove_ae, file, title, form.get("host", ""))
+        return done(request, "/machines", "settings.removed", name=title)
 
-    @post("/machines/check", UserRole.ADMINISTRATOR)
+    async def _listed(self, form: Form) -> RemoteAe | None:
+        """The entry of the AE that a form names."""
+        file = self._node.context.home.ae_registry_file
+        aes = await trio.to_thread.run_sync(read_ae_registry, file)
+        return _entry(aes, form.get("title", ""), form.get("host", ""))
+
+    @post("/machines/check", UserRole.ADMINISTRATOR, Effect.READS)
     async def check(self, request: Request) -> Response:
         """Test the connection to an AE, and say how quickly it answers."""
         form = await read_form(request)
@@ -151,24 +171,25 @@ class ModalityViews(Views):
         host = form.get("host", "")
         if not host:
             await self._node.delivery.check(title)
-            return JSONResponse({"words": texts_of(request)("modalities.answers")}, headers=HEADERS)
+            return status_answer(texts_of(request)("modalities.answers"))
         answers = await measure_echo(await trio.to_thread.run_sync(self._endpoint, title, host))
-        words = texts_of(request)("modalities.answers_in", n=max(1, answers.took_us[0] // 1000))
-        return JSONResponse({"words": words}, headers=HEADERS)
+        took_ms = max(1, answers.took_us[0] // 1000)
+        return status_answer(texts_of(request)("modalities.answers_in", n=took_ms))
 
     def _endpoint(self, title: str, host: str) -> AeEndpoint:
         """A listed AE, as this node connects to it."""
         home = self._node.context.home
-        entries: tuple[RemoteAe, ...] = read_ae_registry(home.ae_registry_file)
-        entry = next(
-            (ae for ae in entries if (ae.title, ae.host) == (title, host) and ae.port), None
-        )
-        if entry is None:
+        entry = _entry(read_ae_registry(home.ae_registry_file), title, host)
+        if entry is None or not entry.port:
             raise LocalFault(
                 "No AE {title!r} with a port is listed.", "Add it with the port, then test it."
             ).format(title=title)
         own = self._node.context.config.config.ae_titles[0]
         return endpoint_of(entry, own, read_credentials(home) if entry.tls else None)
+
+
+def _entry(aes: tuple[RemoteAe, ...], title: str, host: str) -> RemoteAe | None:
+    return next((ae for ae in aes if (ae.title, ae.host) == (title, host)), None)
 
 
 async def count_unapproved(node: WholeNode) -> int:

@@ -1,5 +1,7 @@
 """The forms under "Settings" that change `config.toml`, as `meshpacs config set` does."""
 
+import re
+import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,6 +16,7 @@ from starlette.responses import Response
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import GIB
+from meshpacs.common.phrases import Phrase, phrase
 from meshpacs.dicom.tls_key_store import (
     missing_key_error,
     read_credentials,
@@ -33,13 +36,14 @@ from meshpacs.node.core.config import (
     Value,
     mail_server,
 )
-from meshpacs.node.core.config_change import typed_value
+from meshpacs.node.core.config_change import preview_settings, typed_value
 from meshpacs.node.core.config_file import FIELDS, load_config, toml_value
 from meshpacs.node.core.init_join import default_issuer
 from meshpacs.node.health.channels import SMTP_PORTS
 from meshpacs.node.s3.setup import S3Setup
 from meshpacs.typed.lists import read_list, write_list
 from meshpacs.typed.weekly_hours import WEEKDAYS
+from meshpacs.web.callers import CALLER
 from meshpacs.web.listeners import (
     EVERY_NETWORK,
     THIS_HOST,
@@ -47,9 +51,23 @@ from meshpacs.web.listeners import (
     page_addresses,
     prepare_listeners,
 )
+from meshpacs.web.page.advice import advice_text
+from meshpacs.web.page.form_answers import LastPage
 from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.view_base import HEADERS, View, Views, address, get, post, redirect
+from meshpacs.web.page.texts import Texts
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    Effect,
+    View,
+    Views,
+    address,
+    done,
+    get,
+    post,
+    redirect,
+    texts_of,
+)
 from meshpacs.web.page.worklist.practice import senders
 from meshpacs.web.proxy import PROXY
 from meshpacs.web.users import UserRole
@@ -59,6 +77,25 @@ Fields = Mapping[str, str]
 
 RANGES = {setting.key: setting.range for setting in SETTINGS.values() if setting.range}
 """The lowest and highest value of each number field, by its key."""
+
+LABELS = {
+    "reports.letterhead": "reports.letterhead", "web.idle_minutes": "settings.idle",
+    "retention.years": "forms.years", "retention.birthday": "forms.birthday",
+    "web.listen": "forms.web", "dicom.listen": "forms.dicom", "mesh.listen": "forms.mesh",
+    "mesh.advertise": "forms.advertise", "hl7.listen": "practice.listen",
+    "hl7.tls_listen": "practice.tls_listen", "hl7.hosts": "practice.hosts",
+    "hl7.charset": "practice.charset", "hl7.modality": "practice.modality",
+    "hl7.send_to": "results.send_to", "hl7.send_ca": "results.send_ca",
+    "results.quiet_minutes": "results.quiet", "gdt.folder": "results.folder",
+    "gdt.results_folder": "results.results_folder", "gdt.devices": "results.devices",
+    "copies.least": "forms.least", "copies.most": "forms.most", "copies.space_gib": "forms.space",
+    "copies.cache_gib": "forms.cache", "copies.limits": "forms.limits",
+    "prefetch.priors": "forms.prefetch_priors", "prefetch.days": "forms.prefetch_days",
+    "backup.folder": "forms.folder", "backup.time": "forms.time",
+    "notify.mail": "forms.recipients", "notify.from": "forms.sender",
+    "notify.smtp": "forms.mail_server", "notify.webhook": "forms.webhook",
+}  # fmt: skip
+"""The text that labels the field of each setting that an error may name."""
 
 
 class Form:
@@ -271,7 +308,6 @@ class ReplicationForm(Form):
             **super().fields(config),
             "members": "all" if "*" in config.holders else "chosen",
             **{node.hex(): "on" for node in listed},
-            # It has no box, so saving the form confirms the list.
             **({UNCONFIRMED: "on"} if UNCONFIRMED in config.copies_members else {}),
         }
 
@@ -403,39 +439,38 @@ class SettingsForms(Views):
 
     async def show(self, form: Form, request: Request) -> Response:
         fields = await trio.to_thread.run_sync(lambda: form.fields(self._written()))
-        return await self._page(request, form, fields, None)
-
-    async def _page(
-        self, request: Request, form: Form, fields: Fields, error: MeshError | None, done: str = ""
-    ) -> Response:
         facts = {**await trio.to_thread.run_sync(form.facts), "ranges": RANGES}
         template = f"settings_{form.name}.html"
-        return settings_page(self._writer, request, template, error, done, fields=fields, **facts)
+        return settings_page(self._writer, request, template, fields=fields, **facts)
 
     async def save(self, form: Form, request: Request) -> Response:
-        """Write the settings whose fields have changed. After an error, show the typed values."""
-        fields = await read_form(request)
-        done = ""
+        """Write the settings whose fields the user has changed."""
+        sent = await read_form(request)
+        context = self._node.context
+        config = await trio.to_thread.run_sync(self._written)
+        present = form.fields(config)
+        fields = sent.merged(present)
+        fields.pop(UNCONFIRMED, None)  # it has no box, so saving the form confirms the holders
         try:
-            config = await trio.to_thread.run_sync(self._written)
-            before = form.values(form.fields(config), config)
+            before = form.values(present, config)
             changes = {k: v for k, v in form.values(fields, config).items() if v != before[k]}
             _check_stays_reachable(request, changes)
-            home = self._node.context.home
+            if "test" in sent:  # first, because a form that shows an error has saved nothing
+                new = await trio.to_thread.run_sync(preview_settings, context.config.file, changes)
+                await self._node.notifier.send_test(new)
             host = fields.get("certificate_host", "").strip()
-            await self._node.change_settings(changes, partial(prepare_listeners, home, host=host))
-            done = "saved"
-            if changes.get("backup.folder"):
-                key_page = await self._key_page(request, {"show": "on"})
-                self._node.backup_schedule.start()  # shows at once whether the folder can be used
-                if key_page is not None:
-                    return key_page
-            if "test" in fields:
-                await self._node.notifier.send_test()
-                done = "tested"
+            prepare = partial(prepare_listeners, context.home, host=host)
+            await self._node.change_settings(changes, prepare)
         except MeshError as error:
-            return await self._page(request, form, fields, error, done)
-        return redirect(request, f"/settings/{form.name}?done={done}")
+            words = partial(_in_page_words, texts=texts_of(request), file=context.config.file)
+            raise LocalFault(words(error.what), words(error.mend)) from error
+        if changes.get("backup.folder"):
+            key_page = await self._key_page(request) if await self._lacks_paper() else None
+            self._node.backup_schedule.start()  # shows at once whether the folder can be used
+            if key_page is not None:
+                return key_page
+        result = "settings.tested" if "test" in sent else "settings.saved"
+        return done(request, f"/settings/{form.name}", result)
 
     @get("/settings/authority.pem", UserRole.ADMINISTRATOR)
     async def authority(self, _request: Request) -> Response:
@@ -452,42 +487,35 @@ class SettingsForms(Views):
         facts = await trio.to_thread.run_sync(BackupForm(self._node).facts)
         return self._writer.page(request, "backup_state.html", status=200, **facts)
 
-    @post("/settings/backup/start", UserRole.ADMINISTRATOR)
+    @post("/settings/backup/start", UserRole.ADMINISTRATOR, Effect.ADDS)
     async def start_backup(self, request: Request) -> Response:
         self._node.backup_schedule.start(new="new" in await read_form(request))
         self._node.audit.note(Event.CHANGED, detail="backup started")
-        return redirect(request, "/settings/backup")
+        return done(request, "/settings/backup", "forms.backup_started")
 
-    @post("/settings/backup/key", UserRole.ADMINISTRATOR)
+    @post("/settings/backup/key", UserRole.ADMINISTRATOR, Effect.ADDS)
     async def backup_key(self, request: Request) -> Response:
-        page = await self._key_page(request, await read_form(request))
-        return page or redirect(request, "/settings/backup")
+        """Show the backup key, and ask the user to type it back. Then it is never shown again."""
+        form = await read_form(request)
+        if not await self._lacks_paper():
+            return redirect(request, "/settings/backup")
+        if "show" in form:
+            return await self._key_page(request)
+        if "typed" not in form:
+            return self._writer.page(request, "settings_backup_key.html", key="", fields={})
+        await trio.to_thread.run_sync(S3Setup(self._node.context.home).confirm_key, form["typed"])
+        return done(request, "/settings/backup", "forms.key_right")
 
-    async def _key_page(self, request: Request, fields: Fields) -> Response | None:
-        """Show the backup key, and ask the user to type it back.
-
-        None after that: the page never shows it again.
-        """
+    async def _lacks_paper(self) -> bool:
         context = self._node.context
-        home = context.home
-        if not await trio.to_thread.run_sync(lacks_paper, home, context.config.config):
-            return None
-        key = ""
-        error = None
-        if "show" in fields:
-            key = await trio.to_thread.run_sync(S3Setup(home).key)
-            self._node.audit.note(Event.CHANGED, detail="backup key shown")
-        elif "typed" in fields:
-            try:
-                await trio.to_thread.run_sync(S3Setup(home).confirm_key, fields["typed"])
-            except LocalFault as fault:
-                error = fault
-            else:
-                return None
-        template = "settings_backup_key.html"
-        return settings_page(self._writer, request, template, error, key=key, fields=fields)
+        return await trio.to_thread.run_sync(lacks_paper, context.home, context.config.config)
 
-    @post("/settings/restart", UserRole.ADMINISTRATOR)
+    async def _key_page(self, request: Request) -> Response:
+        key = await trio.to_thread.run_sync(S3Setup(self._node.context.home).key)
+        self._node.audit.note(Event.CHANGED, detail="backup key shown")
+        return self._writer.secret_page(request, "settings_backup_key.html", key=key)
+
+    @post("/settings/restart", UserRole.ADMINISTRATOR, Effect.ADDS)
     async def restart(self, request: Request) -> Response:
         """Restart the node.
 
@@ -496,7 +524,8 @@ class SettingsForms(Views):
         """
         context = self._node.context
         back = (await read_form(request)).get("form", "")
-        path = f"/settings/{back}?done=restarted" if back.isalpha() else "/settings?done=restarted"
+        view = f"/settings/{back}" if back.isalpha() else "/settings"
+        path = f"/started?next={view}&after={context.boot}"
         target = address(request, path)
         config = context.config.config
         if "web.listen" in context.config.view.waits_for_restart and config.web_listen:
@@ -506,14 +535,39 @@ class SettingsForms(Views):
             if request.url.scheme == "https" and not needs_tls(config.web_listen):
                 target = page_addresses(config.web_listen, config.web_public_url)[0] + path
         self._node.restart()
-        ready = address(request, f"/settings/started?after={context.boot}")
-        return self._writer.page(request, "starting.html", target=target, ready=ready, step=0)
+        page = self._writer.write(request, "starting.html", target=target, step=0)
+        return LastPage(page, 200, HEADERS)
 
-    @get("/settings/started", UserRole.ADMINISTRATOR)
+    @get("/started", role=None)
     async def started(self, request: Request) -> Response:
-        """Say whether the node has restarted since the boot number in the parameter `after`."""
-        is_new = request.query_params.get("after") != str(self._node.context.boot)
-        return Response(status_code=204 if is_new else 202, headers=HEADERS)
+        """Lead to the view `next`, unless the node still runs under the boot number `after`.
+
+        It is open to all, because nobody is signed in after a restore.
+        """
+        context = self._node.context
+        after = request.query_params.get("after")
+        if after == str(context.boot):
+            return Response(status_code=204, headers=HEADERS)
+        view = request.query_params.get("next", "")
+        view = view if re.fullmatch("(/[a-z]+)+", view) else "/"
+        if after and request.scope[CALLER] and not context.config.reverted:
+            return done(request, view, "settings.restarted")
+        return redirect(request, view)
+
+
+def _in_page_words(message: str, texts: Texts, file: Path) -> str:
+    """A part of an error about `config.toml`, with the labels of the fields in place of keys."""
+    if isinstance(message, Phrase) and "table" in message.values and "example" in message.values:
+        if message.values["name"] == "smtp":  # the form has a field for each part of this address
+            return ""
+        example = tomllib.loads(f"example = {message.values['example']}")["example"]
+        shown = ", ".join(example) if isinstance(example, list) else example
+        return phrase("{text}", text=texts("forms.example", text=shown))
+    translated = advice_text(texts.language, message)
+    text = translated.removeprefix(f"{file}: ").removeprefix(f"{file.name}: ")
+    for key, label in LABELS.items():
+        text = text.replace(key, texts(label))
+    return message if text == translated else phrase("{text}", text=text)
 
 
 def _check_stays_reachable(request: Request, changes: Mapping[str, Value]) -> None:

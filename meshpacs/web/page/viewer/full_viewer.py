@@ -16,22 +16,24 @@ import trio
 from markupsafe import Markup
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
-from starlette.responses import FileResponse, JSONResponse, Response
+from starlette.responses import FileResponse, Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_VIEWER_UPLOAD_BYTES, MIB
 from meshpacs.web.page.advice import advice_text
+from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.settings.settings import settings_page
 from meshpacs.web.page.view_base import (
     HEADERS,
     STATIC,
+    Effect,
     Views,
     address,
     caller_of,
+    done,
     get,
     media_type_of,
     post,
-    redirect,
     static_digest,
     texts_of,
 )
@@ -72,7 +74,7 @@ class FullViewer(Views):
             too_large=advice_text(texts_of(request).language, str(_too_large())),
         )
 
-    @post("/settings/viewer", UserRole.ADMINISTRATOR)
+    @post("/settings/viewer", UserRole.ADMINISTRATOR, Effect.ADDS)
     async def add(self, request: Request) -> Response:
         """Install the viewer package in the request's body.
 
@@ -81,12 +83,13 @@ class FullViewer(Views):
         node = self._node
         async with uploaded_file(node, request, MAX_VIEWER_UPLOAD_BYTES, _too_large) as file:
             added = await trio.to_thread.run_sync(add_viewer, node.context.home.viewer, file.path)
-        return JSONResponse({"version": added.version}, headers=HEADERS)
+        return done(request, "/settings/viewer", "settings.viewer_added", version=added.version)
 
     @post("/settings/viewer/remove", UserRole.ADMINISTRATOR)
     async def remove(self, request: Request) -> Response:
+        (await read_form(request)).check(self._writer.viewer_files.own)
         await trio.to_thread.run_sync(remove_viewer, self._node.context.home.viewer)
-        return redirect(request, "/settings/viewer")
+        return done(request, "/settings/viewer", "settings.viewer_removed")
 
     @get("/viewer")
     @get("/viewer/{path:path}")
