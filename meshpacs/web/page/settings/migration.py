@@ -52,7 +52,8 @@ class MigrationViews(Views):
         form = await read_form(request)
         view = await self._node.migration.view()
         doubts = {study.study_uid: study.reason for study in view.undecided_studies}
-        form.check(doubts.get(form["study"]) if "study" in form else view.source)
+        others = view.source, view.unreleased > view.undecided  # their number grows by itself
+        form.check(doubts.get(form["study"]) if "study" in form else others)
         count = await self._node.migration.release([form["study"]] if "study" in form else None)
         return done(request, "/settings/migration", "migration.released", n=count)
 
