@@ -196,15 +196,22 @@ def change_user(
     second_factor: bool | None = None,
     reset_factor: bool = False,
     signs_as: str | None = None,
+    factor_of_all: bool = False,
 ) -> User:
     """Give a user another role or password, or require, waive or reset the second factor.
 
     A change of the password or the second factor ends the user's sessions. `signs_as` grants the
-    right to report under this name, or withdraws it if it is empty.
+    right to report under this name, or withdraws it if it is empty. `factor_of_all` is the setting
+    `web.second_factor`.
 
     Raises:
-        LocalFault: there is no such user, or the password cannot be used.
+        LocalFault: there is no such user, the password cannot be used, or a waiver cannot apply.
     """
+    if second_factor is False and factor_of_all:  # else the password alone would enrol a new app
+        raise LocalFault(
+            "All users need a second factor, so it cannot be waived for one.",
+            "For a new phone, use --reset-second-factor. Or turn web.second_factor off first.",
+        )
     digest = None if password is None else _digest(password, name)
     with _edited(file) as users:
         user = _known(users, name)

@@ -137,12 +137,15 @@ def change(
     home: Home,
 ) -> Output:
     """Give the user NAME another role, password or second factor, or the right to report."""
+    from meshpacs.node.core.config_file import written_fields
     from meshpacs.web.users import UserRole, change_user
 
     if (role, second_factor, signs_as) == (None, None, None) and not password and not reset:
         raise click.UsageError(
             "Say what to change: --role or --password, --signs-as, or the second factor."
         )
+    # Only a waiver reads the file, so that a mistake in it blocks no other change.
+    settings = written_fields(home.config) if second_factor is False else {}
     changed = change_user(
         home.users_file,
         name,
@@ -151,6 +154,7 @@ def change(
         second_factor=second_factor,
         reset_factor=reset,
         signs_as=signs_as,
+        factor_of_all=bool(settings.get("web_second_factor")),
     )
     yield from _result(home, changed)
 

@@ -295,8 +295,16 @@ def _misplaced_key(file: Path) -> LocalFault:
     ).format(file=file)
 
 
+def check_is_no_file(folder: Path) -> None:
+    """Raise `LocalFault` if a file has the name of a backup's folder."""
+    with suppress(OSError):  # the backup reports it
+        if folder.is_file():
+            raise LocalFault("{folder} is a file.", "Choose an empty folder.").format(folder=folder)
+
+
 def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool | None) -> BackupFolder:
     """Check that the folder can hold this node's backup, and mark it."""
+    check_is_no_file(folder)
     target = BackupFolder(folder)
     here = home.folder.resolve()
     if folder.resolve().is_relative_to(here) or here.is_relative_to(folder.resolve()):

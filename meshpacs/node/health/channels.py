@@ -21,7 +21,7 @@ from meshpacs.common.addresses import is_loopback
 from meshpacs.common.authorities import client_context
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.phrases import phrase
-from meshpacs.common.problems import Problem
+from meshpacs.common.problems import Health, Problem
 from meshpacs.node.core.config import Config, WebhookFormat, mail_server
 
 SEND_S = 30.0
@@ -41,6 +41,8 @@ FORMATS: dict[str, WebhookFormat] = {
 TEXT_BYTES = {"discord": 2000, "ntfy": 4000, "teams": 8000}
 """Maximum bytes of a text by service. Longer ones are refused, or become attachments."""
 
+TEST_ALERT = Problem(Health.FINE, "This is a test.", "Do nothing.")
+
 
 class PartlyDelivered(Unavailable):
     """Some recipients have received the mail, so it must not be sent again."""
@@ -56,6 +58,8 @@ def _lines(new: Sequence[Problem], over: Sequence[Problem], between: str) -> lis
 
 
 def _subject(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -> str:
+    if tuple(new) == (TEST_ALERT,):
+        return f"meshpacs at {config.name}: test"
     return f"meshpacs at {config.name}: " + (
         f"{len(new)} to do" if new else f"{len(over)} resolved"
     )
@@ -226,14 +230,17 @@ def post_webhook(config: Config, new: Sequence[Problem], over: Sequence[Problem]
     try:
         _post(config, address, body, {"Content-Type": media_type})
     except (OSError, HTTPException, ValueError) as error:  # ValueError: an address with umlauts
-        why = _cause(getattr(error, "reason", None) or error)
+        what = phrase(
+            "The webhook cannot be reached: {why}.",
+            why=_cause(getattr(error, "reason", None) or error),
+        )
         if isinstance(error, HTTPError):
             secrets = url.password, _login(url), url.query, url.path.rstrip("/").rpartition("/")[2]
             why = _reason(error.code, _words(error), secrets)
+            what = phrase("The webhook has refused: {why}.", why=why)
         raise Unavailable(
-            "The webhook has refused: {why}.",
-            "Check notify.webhook in config.toml, and try `meshpacs notify`.",
-        ).format(why=why) from error
+            what, "Check notify.webhook in config.toml, and try `meshpacs notify`."
+        ) from error
 
 
 def post_event(config: Config, address: str, body: bytes, headers: Mapping[str, str]) -> None:
@@ -254,7 +261,8 @@ def post_event(config: Config, address: str, body: bytes, headers: Mapping[str, 
         why = _cause(error.reason)
         raise NotPosted("The webhook cannot be reached: {why}.").format(why=why) from None
     except (OSError, HTTPException, ValueError) as error:
-        raise Unavailable("The webhook has refused: {why}.").format(why=_cause(error)) from None
+        why = _cause(error)
+        raise Unavailable("The webhook cannot be reached: {why}.").format(why=why) from None
 
 
 def _login(url: SplitResult) -> str:

@@ -4,13 +4,15 @@ import re
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
+from meshpacs.cli.main import run
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.mesh.protocol.messages import CopyReason
 from meshpacs.node.replication.popular_studies import PopularStudies
 from meshpacs.web.page.texts import languages, texts_in
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens
-from meshpacs.web.users import UserRole, change_user, read_users
+from meshpacs.web.users import UserRole, add_user, change_user, read_users
 from tests.dataset.small_files import instance
 from tests.node.sample_views import POPULAR
 from tests.node.whole_nodes import local_mesh
@@ -98,6 +100,20 @@ async def test_users_and_programs_are_added_changed_and_removed(browser):
     assert browser.callers._tokens.find(token).name == "ohif"
     await browser.post("/settings/tokens/remove", {"name": "ohif"})
     assert "ohif" not in [token.name for token in read_tokens(browser.home.tokens_file)]
+
+
+async def test_a_password_is_repeated_and_a_factor_that_all_need_is_not_waived(browser, capsys):
+    file, path = browser.home.users_file, "/settings/users/change"
+    ben = add_user(file, "ben", UserRole.STAFF, PASSWORD, second_factor=True)
+    mistyped = {"name": "ben", "role": "staff", "password": PASSWORD, "repeated": "other"}
+    assert b"two passwords differ" in (await browser.post(path, mistyped)).body
+    # Only the node's own settings change, so this browser stays signed in.
+    await browser.node.change_settings({"web.second_factor": True})
+    assert b"cannot be waived" in (await browser.post(path, {"name": "ben", "role": "staff"})).body
+    command = ["--home", str(browser.home.folder), "user", "change", "ben", "--no-second-factor"]
+    assert await trio.to_thread.run_sync(run, command) != 0
+    assert "cannot be waived" in capsys.readouterr().err
+    assert ben in read_users(file)
 
 
 async def test_a_token_for_metrics_is_listed_with_the_others(browser):

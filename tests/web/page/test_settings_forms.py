@@ -15,6 +15,7 @@ from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.config import SETTINGS
 from meshpacs.node.core.config_file import FIELDS, load_config
 from meshpacs.node.health import notifier
+from meshpacs.typed.weekly_hours import WEEKDAYS
 from meshpacs.web.page.settings import settings_forms
 from meshpacs.web.page.texts import texts_in
 from meshpacs.web.users import UserRole, change_user
@@ -179,16 +180,16 @@ async def test_the_mail_password_is_never_shown_nor_sent_to_another_server(brows
     sent = []
     monkeypatch.setattr(notifier, "send_mail", lambda config, *_: sent.append(config.notify_smtp))
     account = {"recipients": "a@example.org; b@example.org", "server": "mail.example.org"}
-    await save(browser, "mail", account | {"user": "e@x", "password": "s:ecret/", "port": ""})
-    assert b"ecret" not in (await browser.get("/settings/mail")).body
+    await save(browser, "mail", account | {"user": "e@x", "password": "s:hush/", "port": ""})
+    assert b"hush" not in (await browser.get("/settings/mail")).body
     await save(browser, "mail", {"scheme": "smtps", "test": "on"})
     assert b"was accepted for delivery" in (await browser.get("/settings/mail")).body
     await save(browser, "mail", {"server": "other.example.org", "test": "on"})
     assert sent == [
-        "smtps://e%40x:s%3Aecret%2F@mail.example.org",
+        "smtps://e%40x:s%3Ahush%2F@mail.example.org",
         "smtps://e%40x:@other.example.org",
     ]
-    assert b"ecret" not in (await browser.get("/settings/audit")).body
+    assert b"hush" not in (await browser.get("/settings/audit")).body
 
 
 async def test_alerts_for_all_clinics_stay_on_when_the_form_is_saved_again(browser):
@@ -215,6 +216,16 @@ async def test_a_new_backup_folder_is_tried_at_once(browser, tmp_path):
     assert b"does not exist" in state
 
 
+async def test_a_backup_that_could_never_be_made_is_not_saved(browser, tmp_path):
+    (tmp_path / "file").touch()
+    for changes, said in (
+        ({"backup.folder": str(tmp_path / "file")}, b"is a file"),
+        ({"backup.folder": str(tmp_path / "disk"), **dict.fromkeys(WEEKDAYS)}, b"No day is ticked"),
+    ):
+        assert said in (await save(browser, "backup", changes)).body
+    assert not load_config(browser.home.config).backup_folder
+
+
 async def backup_state(browser):
     while b"running" in (state := (await browser.get("/settings/backup/state")).body):
         pass
@@ -226,7 +237,9 @@ async def test_a_new_folder_is_encrypted_and_its_key_is_shown_until_it_is_typed(
     old = {"backup.folder": str(tmp_path / "old"), "backup.encrypt": None}
     assert (await save(browser, "backup", old)).status == 303
     assert b"Not encrypted" in await backup_state(browser)
-    new = {"backup.folder": str(tmp_path / "new"), "backup.encrypt": "on"}
+    await save(browser, "backup", {"backup.encrypt": "on"})
+    assert load_config(browser.home.config).backup_encrypt
+    new = {"backup.folder": str(tmp_path / "new")}
     shown = await save(browser, "backup", new)
     assert b"not on paper yet" in await backup_state(browser)
     key, path = browser.home.s3_key.read_bytes(), "/settings/backup/key"

@@ -70,6 +70,7 @@ class SettingViews(Views):
             second_factor=None if demand == user.second_factor else demand,
             signs_as=fields.get("signs_as"),
             reset_factor="reset_factor" in form,
+            factor_of_all=self._node.context.config.config.web_second_factor,
         )
         await trio.to_thread.run_sync(change)
         result = "settings.password_set" if password else "settings.user_changed"

@@ -25,7 +25,7 @@ from meshpacs.dicom.tls_key_store import (
 from meshpacs.dicom.x509_certificates import as_pem, expiry_us, fingerprint_of, hosts_of
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.backup.backup import encrypted_backups, lacks_paper
+from meshpacs.node.backup.backup import check_is_no_file, encrypted_backups, lacks_paper
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import (
     DEFAULTS,
@@ -127,6 +127,9 @@ class Form:
                 is_unlimited = default == inf and not fields[key]
                 values[key] = inf if is_unlimited else typed_value(key, fields[key])
         return values
+
+    def validate(self, fields: Fields) -> None:
+        """Raise `LocalFault` for entries that are valid settings, but would not work."""
 
     def facts(self) -> Mapping[str, object]:
         """Further values for the form's template. This method may read files."""
@@ -341,6 +344,15 @@ class BackupForm(Form):
         days = tuple(day for day in WEEKDAYS if day in fields)
         return {**super().values(fields, config), "backup.days": days}
 
+    def validate(self, fields: Fields) -> None:
+        if folder := fields.get("backup.folder", "").strip():
+            check_is_no_file(Path(folder))
+            if not any(day in fields for day in WEEKDAYS):
+                raise LocalFault(
+                    "No day is ticked, so no backup would be made.",
+                    "Tick a day, or leave the folder empty.",
+                )
+
     def facts(self) -> Mapping[str, object]:
         context = self.node.context
         schedule = self.node.backup_schedule
@@ -451,6 +463,7 @@ class SettingsForms(Views):
         present = form.fields(config)
         fields = sent.merged(present)
         fields.pop(UNCONFIRMED, None)  # it has no box, so saving the form confirms the holders
+        await trio.to_thread.run_sync(form.validate, fields)
         try:
             before = form.values(present, config)
             changes = {k: v for k, v in form.values(fields, config).items() if v != before[k]}
@@ -557,10 +570,11 @@ class SettingsForms(Views):
 
 def _in_page_words(message: str, texts: Texts, file: Path) -> str:
     """A part of an error about `config.toml`, with the labels of the fields in place of keys."""
-    if isinstance(message, Phrase) and "table" in message.values and "example" in message.values:
-        if message.values["name"] == "smtp":  # the form has a field for each part of this address
+    first = message.values.get("part0", message) if isinstance(message, Phrase) else message
+    if isinstance(first, Phrase) and {"table", "example"} <= first.values.keys():
+        if first.values["name"] == "smtp":  # the form has a field for each part of this address
             return ""
-        example = tomllib.loads(f"example = {message.values['example']}")["example"]
+        example = tomllib.loads(f"example = {first.values['example']}")["example"]
         shown = ", ".join(example) if isinstance(example, list) else example
         return phrase("{text}", text=texts("forms.example", text=shown))
     translated = advice_text(texts.language, message)
