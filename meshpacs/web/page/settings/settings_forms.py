@@ -563,7 +563,9 @@ class SettingsForms(Views):
             return Response(status_code=204, headers=HEADERS)
         view = request.query_params.get("next", "")
         view = view if re.fullmatch("(/[a-z]+)+", view) else "/"
-        if after and request.scope[CALLER] and not context.config.reverted:
+        if request.scope[CALLER] is None:
+            return redirect(request, f"/sign-in?next={view}")
+        if after and not context.config.reverted:
             return done(request, view, "settings.restarted")
         return redirect(request, view)
 

@@ -16,6 +16,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens
 from meshpacs.web.users import find_user, password_is_right
 from meshpacs.web.viewer_package import ViewerFiles, add_viewer
+from testbed.nodes import free_ports
 from tests.dataset.small_files import instance
 from tests.web.page.browser import PASSWORD
 from tests.web.page.walk.steps import MARKS, REFUSED, walk
@@ -286,9 +287,15 @@ def test_a_wrong_viewer_is_refused_and_an_added_one_is_removed(home, page, tmp_p
 
 
 @pytest.mark.release
-def test_a_restart_leads_back_to_its_form(clinics, page):
+def test_a_restart_leads_back_to_its_form_also_at_another_port(clinics, page):
+    page.goto("about:blank")
+    page = page.context.new_page()  # its console may report the refused connections
     clinics[0].run("config", "set", "dicom.issuer=NEW")
     button = filling("/settings/clinic", "/settings/restart")(page)
     button.evaluate("button => { button.click(); button.click(); }")
     expect(page.locator(".confirmation")).to_have_text("The node has restarted.", timeout=120_000)
     assert page.url.endswith("/settings/clinic")
+    (port,) = free_ports(1)
+    filling("/settings/network", "/settings/network", {"web_port": str(port)})(page).click()
+    page.get_by_role("button", name="Restart now").click()
+    page.wait_for_url(f"http://127.0.0.1:{port}/settings/network")
