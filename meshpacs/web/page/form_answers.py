@@ -11,7 +11,7 @@ from starlette.responses import HTMLResponse, JSONResponse, RedirectResponse, Re
 
 from meshpacs.common.errors import MeshError
 from meshpacs.web.page.advice import advice_html, advice_text
-from meshpacs.web.page.forms import ChangedMeanwhile
+from meshpacs.web.page.forms import ChangedMeanwhile, Doubt
 
 ONCE = "x-form"
 """The header of the script's requests. Its random value stays the same if a form is sent again."""
@@ -53,4 +53,6 @@ def error_fields(
         "mend": advice_text(language, error.mend),
         "html": f"<b>{what}</b> {mend}",
     }
+    if isinstance(error, Doubt):
+        fields["box"] = error.box
     return fields | ({"present": error.present} if isinstance(error, ChangedMeanwhile) else {})

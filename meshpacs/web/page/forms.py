@@ -45,6 +45,17 @@ class ChangedMeanwhile(LocalFault):
         self.present = present
 
 
+class Doubt(LocalFault):
+    """A warning about typed values, which the user can overrule with the box named `box`.
+
+    The template has that box in an element with `data-doubt`, which the warning brings into view.
+    """
+
+    def __init__(self, warning: LocalFault, box: str) -> None:
+        super().__init__(warning.what, warning.mend)
+        self.box = box
+
+
 class Form(ImmutableMultiDict[str, str]):
     """The fields of a form. If one is repeated, its last value counts; `filled` returns all."""
 

@@ -128,6 +128,7 @@ export function showError(form, error) {
     for (const [name, value] of Object.entries(error.present)) {
       message.appendChild(document.createElement("div")).textContent = presentValue(form, name, value);
     }
+    if (error.box) form.querySelector(`[data-doubt]:has([name="${error.box}"])`)?.setAttribute("data-doubt", "raised");
     overruled.set(form, { ...overruled.get(form), ...error.present });
   }
   message.scrollIntoView({ block: "nearest" });
@@ -192,6 +193,13 @@ addEventListener("submit", (event) => {
   if (setting("data-plain") !== null) return;
   event.preventDefault();
   submit(form, submitter);
+});
+
+// A warning is overruled only for the values that it was about.
+addEventListener("input", (event) => {
+  const { form, type } = /** @type {Field} */ (event.target);
+  if (type === "checkbox") return;
+  for (const box of form?.querySelectorAll("[data-doubt] input") ?? []) /** @type {HTMLInputElement} */ (box).checked = false;
 });
 
 addEventListener("beforeunload", (event) => {

@@ -13,10 +13,12 @@ export function pageText(name, values = {}) {
 
 /** An error that the node has answered with. Any other error means that no answer has arrived. */
 export class Refusal extends Error {
-  /** @param {{what: string, mend: string, html?: string, present?: Record<string, string | null>}} answer */
-  constructor({ what, mend, html, present }) {
+  /** @param {{what: string, mend: string, html?: string, box?: string, present?: Record<string, string | null>}} answer */
+  constructor({ what, mend, html, box, present }) {
     super(`${what} ${mend}`.trim());
     this.html = html;
+    /** The name of the box with which the user can overrule this warning. */
+    this.box = box;
     /** The values that somebody else has given to fields, by name. */
     this.present = present ?? {};
   }
