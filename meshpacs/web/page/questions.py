@@ -1,8 +1,8 @@
 """The views "Questions" and "Send to a clinic"."""
 
 import secrets
+from contextlib import suppress
 
-from starlette.datastructures import ImmutableMultiDict
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
@@ -10,10 +10,11 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_QUESTION_CHARACTERS
 from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.dicom_json import readable
+from meshpacs.features.questions.views import QuestionView
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.query.query import Query
 from meshpacs.web.page.forms import choice, read_form
-from meshpacs.web.page.view_base import HEADERS, Views, get, post, redirect
+from meshpacs.web.page.view_base import HEADERS, Effect, Views, done, get, post
 from meshpacs.web.users import UserRole
 
 
@@ -40,12 +41,7 @@ class QuestionViews(Views):
         return self._writer.page(request, "study_questions.html", questions=found)
 
     @get("/questions/new/{study}", UserRole.STAFF)
-    async def form(
-        self,
-        request: Request,
-        fields: ImmutableMultiDict[str, str] | None = None,
-        error: LocalFault | None = None,
-    ) -> Response:
+    async def form(self, request: Request) -> Response:
         """The form, with the patient's studies in this archive. No other clinic is asked."""
         node = self._node
         study = request.path_params["study"]
@@ -64,70 +60,74 @@ class QuestionViews(Views):
             studies=sorted(studies.items(), key=lambda item: item[1].get("StudyDate", ""))[::-1],
             receivers=node.questions.clinics(),
             needs_consent=await read(node.questions.rules.without_consent, tuple(studies)),
-            fields=fields or ImmutableMultiDict(study=study, urgency="routine"),
+            fields={"urgency": "routine"},
             key=secrets.token_hex(16),
             longest=MAX_QUESTION_CHARACTERS,
-            error=error,
         )
 
-    @post("/questions/new/{study}", UserRole.STAFF)
+    @post("/questions/new/{study}", UserRole.STAFF, Effect.ADDS)
     async def send(self, request: Request) -> Response:
         form = await read_form(request)
-        try:
-            sent = await self._node.questions.send(
-                form.get("to", ""),
-                form.filled("study"),
-                form.get("text", ""),
-                urgent=form.get("urgency") == "urgent",
-                consent="consent" in form,
-                key=form.get("key", ""),
-                doctor=self._doctor(request),
-            )
-        except LocalFault as error:
-            return await self.form(request, form, error)
-        return redirect(request, f"/questions/{sent.id}")
+        sent = await self._node.questions.send(
+            form.get("to", ""),
+            form.filled("study"),
+            form.get("text", ""),
+            urgent=form.get("urgency") == "urgent",
+            consent="consent" in form,
+            key=form.get("key", ""),
+            doctor=self._doctor(request),
+        )
+        return done(request, f"/questions/{sent.id}", "questions.done_sent", clinic=sent.clinic)
 
     @get("/questions/{question}", UserRole.STAFF)
-    async def show(
-        self, request: Request, text: str = "", error: LocalFault | None = None
-    ) -> Response:
+    async def show(self, request: Request) -> Response:
         """Show a question with its answers.
 
-        With `part`, show only its state, which does not open the question.
+        With `part`, show only the question and its state, which does not open it.
         """
         questions = self._node.questions
         name = request.path_params["question"]
         if "part" in request.query_params:
-            question = await questions.view(name)
+            question = None
+            with suppress(LocalFault):  # the part says that the question has gone
+                question = await questions.view(name)
             return self._writer.page(request, "question_state.html", question=question)
+        question = await questions.open(name)
         return self._writer.page(
             request,
             "question.html",
-            question=await questions.open(name),
+            question=question,
+            progress=_progress(question),
             reports={report.uid: report for report in await questions.reports(name)},
-            fields={"text": text, "report": "on"},
+            fields={},
             longest=MAX_QUESTION_CHARACTERS,
-            error=error,
         )
 
     @post("/questions/{question}", UserRole.STAFF)
     async def reply(self, request: Request) -> Response:
+        """Withdraw or decline a question, or add an answer, which replaces none."""
         questions = self._node.questions
         name = request.path_params["question"]
-        text = (form := await read_form(request)).get("text", "")
+        form = await read_form(request)
         doctor = self._doctor(request)
-        try:
-            if "withdraw" in form:
-                view = await questions.withdraw(name)
-            elif "decline" in form:
-                view = await questions.decline(name, text, doctor=doctor)
-            else:
-                view = await questions.answer(name, text, report="report" in form, doctor=doctor)
-        except LocalFault as error:
-            return await self.show(request, text, error)
-        return redirect(request, f"/questions/{view.id}")
+        if "withdraw" in form or "decline" in form:
+            form.check(_progress(await questions.view(name)))
+        if "withdraw" in form:
+            view = await questions.withdraw(name)
+        elif "decline" in form:
+            view = await questions.decline(name, form.get("reason", ""), doctor=doctor)
+        else:
+            text = form.get("text", "")
+            view = await questions.answer(name, text, report="report" in form, doctor=doctor)
+        result = view.state if view.state in ("withdrawn", "declined") else "answered"
+        return done(request, f"/questions/{view.id}", f"questions.done_{result}")
 
     def _doctor(self, request: Request) -> str:
         """The name by which the user signs reports; empty without that right."""
         user = self._user(request)
         return user.signs_as if user and user.may_report else ""
+
+
+def _progress(question: QuestionView) -> tuple[bool, int]:
+    """What a user who withdraws or declines a question has judged."""
+    return question.state == "withdrawn", len(question.answers)

@@ -14,10 +14,11 @@ from meshpacs.node.core.view_json import Json
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.page.forms import read_form
-from meshpacs.web.page.view_base import PageWriter, Views, caller_of, get, post, redirect, texts_of
+from meshpacs.web.page.view_base import Effect, PageWriter, Views, caller_of, done, get, post, texts_of
 from meshpacs.web.page.viewer.images import Images
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
 from meshpacs.web.sharing.share_url import NoLinkAddress, link_address
+from meshpacs.web.sharing.shares import can_be_revoked
 from meshpacs.web.users import UserRole
 
 ROOT = "/share"
@@ -60,7 +61,8 @@ class ShareViews(Views):
         if shared is not None:
             code = segno.make(shared["link"], error="m", micro=False)
             picture = code.svg_data_uri(scale=4, border=4, light="white")
-        return self._writer.page(
+        write = self._writer.secret_page if shared else self._writer.page
+        return write(
             request,
             "share.html",
             study=study,
@@ -71,11 +73,12 @@ class ShareViews(Views):
             why=await node.context.executor.read(node.recipients.why, LinkVisitor(), study),
             valid=VALID_S,
             links=links,
+            can_be_revoked=can_be_revoked,
             shared=shared,
             picture=picture,
         )
 
-    @post(f"{ROOT}/{{study}}", UserRole.STAFF)
+    @post(f"{ROOT}/{{study}}", UserRole.STAFF, Effect.ADDS)
     async def share(self, request: Request) -> Response:
         """Make a link, and show it as text and as a QR code."""
         form = await read_form(request)
@@ -113,8 +116,12 @@ class ShareViews(Views):
     @post(f"{ROOT}/{{study}}/revoke", UserRole.STAFF)
     async def revoke(self, request: Request) -> Response:
         """End a link."""
-        await self._requests.revoke((await read_form(request)).get("link", ""))
-        return redirect(request, f"{ROOT}/{request.path_params['study']}")
+        form = await read_form(request)
+        link = form.get("link", "")
+        links = await self._requests.all()
+        form.check(any(can_be_revoked(share["state"]) for share in links if share["id"] == link))
+        await self._requests.revoke(link)
+        return done(request, f"{ROOT}/{request.path_params['study']}", "share.revoked")
 
 
 def _seen_at(request: Request) -> str:

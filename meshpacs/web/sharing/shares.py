@@ -57,6 +57,11 @@ In other states, browsers that have opened a link may still be looking at the st
 """
 
 
+def can_be_revoked(state: ShareState) -> bool:
+    """Whether a link in this state still gives somebody access."""
+    return state not in ENDED
+
+
 class Share(Frozen):
     """One link."""
 
@@ -213,7 +218,7 @@ class Shares:
             found = tuple(
                 replace(share, revoked=True)
                 for share in self._read().values()
-                if which in (share.id, share.study_uid) and self.state(share) not in ENDED
+                if which in (share.id, share.study_uid) and can_be_revoked(self.state(share))
             )
             if not found:
                 raise LocalFault(

@@ -137,11 +137,14 @@ def test_a_mistyped_patient_id_leaves_nothing_behind_after_a_warning(clinics, op
     expect(born).to_have_value("1955-05-05")
     for name, value in {"family": "Anders", "modality": "CT", "description": "Head"}.items():
         page.locator(f"input[name={name}]").fill(value)
-    with page.expect_navigation():
-        page.get_by_role("button", name="Save").click()
+    anyway = page.locator("[name=anyway]")
+    expect(anyway).to_be_hidden()
+    page.get_by_role("button", name="Save").click()
+    anyway.check()
     expect(born).to_have_value("1955-05-05")
     patient_id.fill("4712")
     expect(born).to_have_value("")
+    expect(anyway).not_to_be_checked()
     expect(page.get_by_label("Family name")).to_have_value("Anders")
 
 

@@ -129,11 +129,12 @@ def read_with_a_colleague(page, link, south, open_page):
     colleague = open_page(south, "/questions", role="staff")
     colleague.locator("#received a").click()
     expect(colleague.get_by_text("Has it grown?")).to_be_visible()
-    question = colleague.url
-    colleague.get_by_role("link", name="View images").click()
-    sign(colleague, OPINION)
-    colleague.goto(question)
     colleague.locator("#f-text").fill("It has not.")
+    with colleague.expect_popup() as viewer:
+        colleague.get_by_role("link", name="View images").click()
+    sign(viewer.value, OPINION)
+    viewer.value.close()
+    colleague.get_by_label("Answer with our signed report").check()
     colleague.get_by_role("button", name="Send answer").click()
 
     page.get_by_role("link", name="Show the new answer").click()

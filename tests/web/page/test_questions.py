@@ -16,12 +16,11 @@ async def test_a_question_and_its_answer_on_the_page(tmp_path):
             for each in (three.west, three.sued)
         ]
         new, form = f"/questions/new/{STUDY}", {"to": "Sued", "text": TEXT, "key": "1"}
-        pages = [await west.post(new, form)]
-        assert b"needs 1 to 20 studies" in pages[0].body
+        assert b"needs 1 to 20 studies" in (await west.post(new, form)).body
         path = (await west.post(new, form | {"study": STUDY})).headers["location"]
         await reaches(three.sued, "delivered")
         assert (await sued.get("/questions/count")).body == b"1"
-        pages += [await sued.get("/questions"), await sued.get(path)]
+        pages = [await sued.get("/questions"), await sued.get(path)]
         await three.sued.service.reports.sign(STUDY, TEXT, signer="Dora")
         assert b'name="report"' in (await sued.get(path)).body
         await sued.post(path, {"text": TEXT, "report": "on"})
@@ -29,4 +28,4 @@ async def test_a_question_and_its_answer_on_the_page(tmp_path):
         assert b"Show the new answer" in (await west.get(f"{path}?part=state")).body
         pages.append(await west.get(path))
         escaped = "&lt;b&gt;Müller&lt;/b&gt; | ^ &amp; ~ \\".encode()
-        assert [each.body.count(escaped) for each in pages] == [1, 1, 1, 3]
+        assert [each.body.count(escaped) for each in pages] == [1, 1, 3]

@@ -113,12 +113,22 @@ async def test_the_form_keeps_the_stored_values_that_were_not_touched(nord, tmp_
     assert [*map(entry_of, read_entries(nord.home))] == [replace(stored, description="Foot")]
 
 
-async def test_a_refused_form_keeps_its_values_and_no_foreign_id_is_filled_in(nord, tmp_path):
+@pytest.mark.parametrize("change", [{"birth_date": "1980-02-03"}, {"consent": "on"}])
+async def test_an_old_form_gives_nothing_of_its_patient_to_another(nord, tmp_path, change):
+    person = await browser(nord.service, tmp_path)
+    await person.post("/scheduled/new", NEW)
+    address = f"/scheduled/{read_entries(nord.home)[0].file.stem}"
+    old = dict(re.findall(r'name="(\w+)" value="(.*?)"', await text_of(person, address)))
+    await person.post(address, NEW | {"patient_id": "10"})
+    shown = json.dumps({name: old.get(name) for name in change})
+    assert b"has changed since" in (await person.post(address, old | change | {"_shown": shown})).body
+
+
+async def test_a_missing_id_is_refused_and_no_foreign_id_is_filled_in(nord, tmp_path):
     person = await browser(nord.service, tmp_path)
     refused = await person.post("/scheduled/new", FORM | {"patient_id": " "})
     assert refused.status == 400
     assert "Patient ID is missing" in refused.body.decode()
-    assert 'value="Muster"' in refused.body.decode()
     assert 'value="4711"' in await text_of(person, "/scheduled/new?study=1.1")
     assert "K-8" not in await text_of(person, "/scheduled/new?study=1.2")
 
@@ -139,9 +149,9 @@ async def test_viewers_see_the_files_of_the_worklist_and_change_nothing(nord, tm
 async def test_the_patient_id_of_somebody_else_is_scheduled_only_after_a_warning(nord, tmp_path):
     person = await browser(nord.service, tmp_path)
     other = FORM | {"family": "Anders", "birth_date": "1980-02-02"}
-    warned = await person.post("/scheduled/new", other)
+    warned = await person.post("/scheduled/new", other, accept="application/json")
     assert b"Another patient in the archive has this Patient ID." in warned.body
-    assert b'name="anyway"' in warned.body
+    assert warned.json["box"] == "anyway"
     assert not read_entries(nord.home)
     assert (await person.post("/scheduled/new", other | {"anyway": "on"})).status == 303
     assert (await person.post("/scheduled/new", other | {"patient_id": "K-8"})).status == 303
@@ -158,9 +168,9 @@ async def test_a_differing_name_or_birth_date_is_saved_only_after_a_warning(
     nord, tmp_path, typed, known
 ):
     person = await browser(nord.service, tmp_path)
-    warned = (await person.post("/scheduled/new", FORM | typed)).body.decode()
-    assert re.findall("The archive has the (.*?) for", warned) == [known]
-    assert 'name="anyway"' in warned
+    warned = (await person.post("/scheduled/new", FORM | typed, accept="application/json")).json
+    assert re.findall("The archive has the (.*?) for", warned["what"]) == [known]
+    assert warned["box"] == "anyway"
     assert not read_entries(nord.home)
     assert (await person.post("/scheduled/new", FORM | typed | {"anyway": "on"})).status == 303
 

@@ -1,45 +1,49 @@
 // The view "Attach": sends each chosen file, and says what has become of it.
 
+import { post, say, sendWith } from "./forms.js";
+import { Refusal } from "./node_requests.js";
+
 const form = document.getElementById("attach");
 const texts = JSON.parse(form.dataset.texts);
-const [results, button] = [form.querySelector(".results"), form.querySelector("button")];
+const link = document.getElementById("attached");
 
-async function send(file, study, to) {
-  if (file.size > form.dataset.limit) throw new Error(form.dataset.tooLarge);
+/** The last attached file of this choice. Further files join the study that it has made. */
+let stored = null;
+form.addEventListener("change", () => (stored = null));
+
+function send(file) {
+  if (file.size > form.dataset.limit) throw new Refusal({ what: form.dataset.tooLarge, mend: "" });
   const title = form.elements.title.value.trim() || file.name.replace(/\.[^.]+$/, "");
-  const response = await fetch(`${form.dataset.attach}${encodeURIComponent(study)}?to=${to}`, {
-    method: "POST",
-    headers: { Accept: "application/json", "X-Title": encodeURIComponent(title) },
-    body: file,
-  });
-  const reply = await response.json().catch(() => ({ what: `HTTP ${response.status}`, mend: "" }));
-  if (!response.ok) throw new Error(`${reply.what} ${reply.mend}`);
-  return reply;
+  const [study, to] = stored ? [stored.study, "study"] : [form.dataset.study, form.elements.to.value];
+  return post(form, `${form.dataset.attach}${encodeURIComponent(study)}?to=${to}`, file, { "X-Title": encodeURIComponent(title) });
 }
 
-function add(name, properties) {
-  return results.appendChild(Object.assign(document.createElement(name), properties));
+/** Take an attached file out of the form, so that sending the form again does not repeat it. */
+function unchoose(attached) {
+  const others = new DataTransfer();
+  for (const file of form.elements.files.files) if (file !== attached) others.items.add(file);
+  form.elements.files.files = others.files;
 }
 
-form.addEventListener("submit", async (event) => {
-  event.preventDefault();
-  button.disabled = true;
-  results.replaceChildren();
-  let stored = null;
-  for (const file of form.elements.files.files) {
-    const say = (key) => texts[key].replace("{name}", () => file.name);
-    const line = add("p", { textContent: say("sending") });
+sendWith(form, async () => {
+  const [attached, refused] = [[], []];
+  link.hidden = true;
+  for (const file of [...form.elements.files.files]) {
+    const words = (key) => texts[key].replace("{name}", () => file.name);
+    say(form, "status", words("sending"));
     try {
-      // Further files join the study that the first one has made.
-      stored = await (stored ? send(file, stored.study, "study") : send(file, form.dataset.study, form.elements.to.value));
-      Object.assign(line, { textContent: say("attached"), className: "good" });
+      stored = await send(file);
     } catch (error) {
-      Object.assign(line, { textContent: `${say("refused")} ${error.message}`, className: "bad" });
+      if (!(error instanceof Refusal)) throw error;
+      refused.push(`${words("refused")} ${error.message}`);
+      continue;
     }
+    attached.push(words("attached"));
+    unchoose(file);
+    Object.assign(link, { hidden: false, href: `${form.dataset.images}${encodeURIComponent(stored.study)}#${stored.series}` });
   }
-  button.disabled = false;
-  if (!stored) return;
-  form.elements.files.value = form.elements.title.value = "";
-  const href = `${form.dataset.images}${encodeURIComponent(stored.study)}#${stored.series}`;
-  add("a", { href, textContent: texts.open, className: "button" }).focus();
+  if (refused.length) throw new Refusal({ what: refused.join(" "), mend: attached.join(" ") });
+  form.elements.title.value = "";
+  link.focus();
+  return { status: attached.join(" ") };
 });

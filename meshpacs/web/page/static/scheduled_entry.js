@@ -1,17 +1,19 @@
 /** Fills in the form for scheduling from a Patient ID that this clinic has issued. */
 
+import { ask } from "./node_requests.js";
+
 /** @param {string} name */
 const field = (name) => /** @type {HTMLInputElement | HTMLSelectElement} */ (document.querySelector(`.entry [name=${name}]`));
 const patientId = field("patient_id");
 const note = /** @type {HTMLElement & {dataset: {address: string}}} */ (document.getElementById("known-patient"));
 
-/** The values that were filled in for the present ID, as a query string. As a field, it outlasts a warning. */
-const filled = field("filled");
+/** @type {Map<string, string>} The values that were filled in for the present ID. */
+const filled = new Map();
 
 /** Remove the former ID's values, so that they are not saved for another patient. */
 function clear() {
-  for (const [name, value] of new URLSearchParams(filled.value)) if (field(name).value === value) field(name).value = "";
-  filled.value = "";
+  for (const [name, value] of filled) if (field(name).value === value) field(name).value = "";
+  filled.clear();
   note.textContent = "";
 }
 
@@ -27,7 +29,7 @@ function fill(fields) {
     const input = field(name);
     if (input.value) continue;
     input.value = value;
-    filled.value += `&${new URLSearchParams({ [name]: value })}`;
+    filled.set(name, value);
     // A user who types on replaces the value, and does not append to it.
     if (input === document.activeElement && input instanceof HTMLInputElement) input.select();
   }
@@ -36,9 +38,8 @@ function fill(fields) {
 async function lookUp() {
   const asked = patientId.value;
   const body = new URLSearchParams({ patient_id: asked });
-  const response = await fetch(note.dataset.address, { method: "POST", body, headers: { Accept: "application/json" } });
-  const known = await response.json();
-  if (!response.ok || patientId.value !== asked) return;
+  const known = await (await ask(note.dataset.address, { method: "POST", body })).json();
+  if (patientId.value !== asked) return;
   note.textContent = known.note;
   fill(known.fields);
 }

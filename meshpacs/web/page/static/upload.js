@@ -1,5 +1,7 @@
 // The view "Upload": sends the DICOM files of folders, zip files and CDs.
 
+import { post, sendWith } from "./forms.js";
+import { ask } from "./node_requests.js";
 import { DamagedMember, members, unpack, ZipBomb } from "./zip.js";
 
 const drop = document.getElementById("drop");
@@ -116,7 +118,7 @@ async function noteMissing(all) {
   const present = new Set(all.flatMap(([name]) => [plain(name), plain(name).replace(/\.[^./]*$/, "")]));
   for (const [name, open] of all.filter(([name]) => DIRECTORY.test(name))) {
     // A damaged DICOMDIR must not keep the images out.
-    const { files } = await open().then((file) => post("directory", file)).catch(() => ({ files: [] }));
+    const { files } = await open().then((file) => send("directory", file)).catch(() => ({ files: [] }));
     const folder = name.replace(DIRECTORY, "$1");
     const n = files.filter((file) => !present.has(plain(folder + file))).length;
     if (n) note(`${name}: ${words("missing", { n, total: files.length })}`, "bad");
@@ -131,7 +133,7 @@ async function sendFile(name, open, sent) {
     while (!reply.result) {
       const known = sent.answers.length;
       const latest = sent.answers.slice(-100); // the node remembers no more, and addresses have a limit
-      reply = await post(`file?answers=${latest}`, file);
+      reply = await send(`file?answers=${latest}`, file);
       if (!reply.result) await answered(reply, known, sent);
     }
   } catch (error) {
@@ -147,22 +149,17 @@ async function sendFile(name, open, sent) {
 function answered(reply, known, sent) {
   sent.question = sent.question.then(async () => {
     if (sent.answers.length > known) return;
-    const { answer, linked } = reply.ask ? await ask(reply.ask) : reply;
+    const { answer, linked } = reply.ask ? await askUser(reply.ask) : reply;
     sent.answers.push(answer);
     if (linked) note(linked, "good");
   });
   return sent.question;
 }
 
-async function post(path, body) {
-  const response = await fetch(drop.dataset.url + path, { method: "POST", body, headers: { Accept: "application/json" } });
-  const reply = await response.json();
-  if (!response.ok) throw new Error(`${reply.what} ${reply.mend}`);
-  return reply;
-}
+const send = async (path, body) => (await ask(drop.dataset.url + path, { method: "POST", body })).json();
 
 /** Show a question of the node until it is answered. */
-function ask(html) {
+function askUser(html) {
   question.innerHTML = html;
   question.showModal();
   const form = question.querySelector("form");
@@ -170,18 +167,11 @@ function ask(html) {
     const cancel = () => fail(new Error(""));
     question.addEventListener("cancel", cancel, { once: true });
     form.querySelector("[value=cancel]").addEventListener("click", () => { question.close(); cancel(); });
-    form.addEventListener("submit", async (event) => {
-      event.preventDefault();
-      try {
-        const answer = await post("answer", new URLSearchParams(new FormData(form)));
-        question.removeEventListener("cancel", cancel);
-        question.close();
-        done(answer);
-      } catch (error) {
-        const notice = form.querySelector(".notice");
-        notice.textContent = error.message;
-        notice.hidden = false;
-      }
+    sendWith(form, async (fields) => {
+      const answer = await post(form, form.action, fields);
+      question.removeEventListener("cancel", cancel);
+      question.close();
+      done(answer);
     });
   });
 }

@@ -14,7 +14,7 @@ from meshpacs.features.attachments.attachments import too_large
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.web.page.advice import advice_text
-from meshpacs.web.page.view_base import HEADERS, Views, get, post, texts_of
+from meshpacs.web.page.view_base import HEADERS, Effect, Views, get, post, texts_of
 from meshpacs.web.uploads import uploaded_file
 from meshpacs.web.users import UserRole
 
@@ -50,7 +50,7 @@ class AttachViews(Views):
             too_large=advice_text(texts_of(request).language, str(too_large())),
         )
 
-    @post("/attach/{study}", UserRole.STAFF)
+    @post("/attach/{study}", UserRole.STAFF, Effect.ADDS)
     async def attach(self, request: Request) -> Response:
         """Store the request's body as an attachment.
 

@@ -11,6 +11,7 @@ from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
+from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.structs import Frozen, asdict, replace
 from meshpacs.dataset.attributes import stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
@@ -33,6 +34,7 @@ from meshpacs.dicom.scp.worklist_entries import (
     find_entry,
     save_entry,
 )
+from meshpacs.dicom.scp.worklist_files import Step
 from meshpacs.dicom.scp.worklist_warnings import Warnings, warnings_of
 from meshpacs.features.attachments.referrals import find_referrals, move_referrals
 from meshpacs.features.practice_software.hl7.department_store import Decision, DepartmentStore
@@ -41,7 +43,7 @@ from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.features.prefetch.worklist import prefetched_priors
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.features.reports.views import ReportState
-from meshpacs.node.patients.known_patient import KnownValues, differing_values, known_patient
+from meshpacs.node.patients.known_patient import differing_values, known_patient
 from meshpacs.node.patients.patients import InUse
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import Timeline
@@ -49,12 +51,12 @@ from meshpacs.node.patients.views import Relation, Unsought
 from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
-from meshpacs.typed.modalities import MODALITIES, codes_of, unusual_modality
-from meshpacs.web.page.forms import day_in, decision_in, read_form
+from meshpacs.typed.modalities import MODALITIES, unusual_modality
+from meshpacs.web.page.forms import Doubt, Form, day_in, decision_in, read_form
 from meshpacs.web.page.rejected_match import after_rejection
 from meshpacs.web.page.study_rows import Candidate, StudyRow, candidates, study_row
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post, redirect, texts_of
+from meshpacs.web.page.view_base import HEADERS, Effect, Views, caller_of, done, get, post, texts_of
 from meshpacs.web.users import UserRole
 
 PRIORS_SHOWN = 3
@@ -218,7 +220,7 @@ class ScheduledViews(Views):
                 rejected = await self._node.patients.person_of(other)
                 patients = patient_in(study.record), rejected.patient
                 return await after_rejection(self._writer, request, patients, back)
-        return redirect(request, back)
+        return done(request, back, "practice.done_decided")
 
     # ------------------------------------------------------------ the form
 
@@ -256,41 +258,58 @@ class ScheduledViews(Views):
 
     @post("/scheduled/{entry}", UserRole.STAFF)
     async def save(self, request: Request) -> Response:
-        """Add or change an entry. After an error the form keeps the typed values."""
-        name = request.path_params["entry"]
+        """Add an entry, or change the fields of one that the user has changed."""
         form = await read_form(request)
         home = self._node.context.home
+        name = request.path_params["entry"]
         old = "" if name == "new" else name
-        typed = _entry_in(form)
-        try:
-            stored = entry_of(await trio.to_thread.run_sync(find_entry, home, old)) if old else None
-            if stored is not None:
-                typed = _with_untouched(typed, stored, texts_of(request))
-            entry = checked_entry(typed, datetime.now(UTC).astimezone(), stored)
-            meant = {form.get("unusual"), *await self._node.finder.modalities()}
-            meant |= {stored.modality} if stored else set()
-            if entry.modality not in meant and (unusual := unusual_modality(entry.modality)):
-                raise unusual
-            is_same = stored and (stored.patient, stored.accession) == (
-                entry.patient,
-                entry.accession,
-            )
-            if "anyway" not in form and not is_same:
-                await self._node.patients.check_unused(entry.patient, entry.accession)
-                known = await differing_values(self._node.patients, entry.patient)
-                if known.patient_name or known.birth_date:
-                    return await self._form(request, typed, known=known, sent=form)
-            if "consent" in form:  # first, as sending the form again repeats it without harm
-                await self._node.consents.give(entry.patient_id)
-            entry = await trio.to_thread.run_sync(save_entry, home, typed, old)
-            if stored is not None:
-                step = await trio.to_thread.run_sync(find_entry, home, old)
-                await move_referrals(self._node, stored, step)
-        except LocalFault as fault:
-            return await self._form(request, typed, fault, sent=form)
-        return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
+        step = await trio.to_thread.run_sync(find_entry, home, old) if old else None
+        stored = entry_of(step) if step else None
+        if stored:
+            typed = _changed_by(form, stored, texts_of(request))
+        else:
+            typed = Entry(**_values_in(form))
+        entry = checked_entry(typed, datetime.now(UTC).astimezone(), stored)
+        meant = {stored and stored.modality, *await self._node.finder.modalities()}
+        if "unusual" not in form and entry.modality not in meant:
+            if warning := unusual_modality(entry.modality):
+                raise Doubt(warning, "unusual")
+        is_same = stored and (stored.patient, stored.accession) == (entry.patient, entry.accession)
+        if "anyway" not in form and not is_same:
+            await self._check_patient(entry, step, texts_of(request))
+        if "consent" in form:  # first, as sending the form again repeats it without harm
+            await self._node.consents.give(entry.patient_id)
+        entry = await trio.to_thread.run_sync(save_entry, home, typed, old)
+        if stored:
+            step = await trio.to_thread.run_sync(find_entry, home, old)
+            await move_referrals(self._node, stored, step)
+        return done(request, f"/scheduled?day={_iso_day(entry.date)}", "scheduled.saved")
 
-    @post("/scheduled/new/patient", UserRole.STAFF)
+    async def _check_patient(self, entry: Entry, old: Step | None, texts: Texts) -> None:
+        """Raise `Doubt` if the archive contradicts an entry's patient."""
+        try:
+            await self._node.patients.check_unused(entry.patient, entry.accession)
+        except InUse as in_use:
+            warning = in_use.what
+        else:
+            known = await differing_values(self._node.patients, entry.patient)
+            name, day = person_name(known.patient_name), texts.day(known.birth_date)
+            warning = joined(
+                name and phrase("The archive has the name {name} for this Patient ID.", name=name),
+                day and phrase("The archive has the birth date {day} for this Patient ID.", day=day),
+            )
+        if not warning:
+            return
+        remedy = phrase("Nothing was saved. Correct the entry, or confirm it above.")
+        if old and await find_referrals(self._node, old, entry_of(old).patient):
+            follows = phrase(
+                "The referral of this examination follows it to this patient. If it belongs to "
+                "the former one, schedule a new examination instead."
+            )
+            remedy = joined(remedy, follows)
+        raise Doubt(LocalFault(warning, remedy), "anyway")
+
+    @post("/scheduled/new/patient", UserRole.STAFF, Effect.READS)
     async def look_up(self, request: Request) -> Response:
         """The form's values for a Patient ID. It is posted, to keep the ID out of addresses."""
         form = await read_form(request)
@@ -311,49 +330,23 @@ class ScheduledViews(Views):
     @post("/scheduled/{entry}/cancel", UserRole.STAFF)
     async def cancel(self, request: Request) -> Response:
         name = request.path_params["entry"]
-        entry = await trio.to_thread.run_sync(cancel_entry, self._node.context.home, name)
-        return redirect(request, f"/scheduled?day={_iso_day(entry.date)}")
+        home = self._node.context.home
+        form = await read_form(request)
+        form.check(entry_of(await trio.to_thread.run_sync(find_entry, home, name)))
+        entry = await trio.to_thread.run_sync(cancel_entry, home, name)
+        return done(request, f"/scheduled?day={_iso_day(entry.date)}", "scheduled.cancelled")
 
-    async def _form(
-        self,
-        request: Request,
-        entry: Entry,
-        error: LocalFault | None = None,
-        *,
-        known: KnownValues | None = None,
-        sent: Mapping[str, str] | None = None,
-    ) -> Response:
-        sent = sent or {}
-        family, _, given = entry.patient_name.partition("^")
-        code = entry.modality.strip().upper()
-        is_unusual = codes_of(code) == (code,) and unusual_modality(code)
+    async def _form(self, request: Request, entry: Entry) -> Response:
         usual = sorted(await self._node.finder.modalities())
-        name = request.path_params["entry"]
-        is_doubtful = known is not None or isinstance(error, InUse)
         return self._writer.page(
             request,
             "scheduled_entry.html",
-            name=name,
-            entry=entry,
-            family=family,
-            given=given,
+            name=request.path_params["entry"],
+            fields=_fields_of(entry, texts_of(request)),
             modalities=list(dict.fromkeys((*usual, *MODALITIES))),
             stations=await trio.to_thread.run_sync(self._stations),
-            error=error,
-            known=known,
-            status=400 if error or known else 200,
             asks_consent=self._node.consents.is_required,
-            agrees="consent" in sent,
-            filled=sent.get("filled", ""),
-            unusual=code if (error or known) and is_unusual else "",
-            doubtful=is_doubtful,
-            has_referral=is_doubtful and name != "new" and await self._has_referral(name),
-            iso_day=_iso_day,
         )
-
-    async def _has_referral(self, name: str) -> bool:
-        step = await trio.to_thread.run_sync(find_entry, self._node.context.home, name)
-        return bool(await find_referrals(self._node, step, entry_of(step).patient))
 
     def _stations(self) -> Sequence[str]:
         with suppress(LocalFault):  # the view "Mesh" lists the error in the file
@@ -362,28 +355,35 @@ class ScheduledViews(Views):
         return ()
 
 
-def _entry_in(form: Mapping[str, str]) -> Entry:
-    name = f"{form.get('family', '').strip()}^{form.get('given', '').strip()}"
-    values = {name: form.get(name, "") for name in Entry.__struct_fields__}
-    return Entry(**values | {"patient_name": name})
+def _fields_of(entry: Entry, texts: Texts) -> dict[str, str]:
+    """The texts with which the form shows an entry."""
+    family, _, given = entry.patient_name.partition("^")
+    return asdict(entry) | {
+        "family": family,
+        "given": given,
+        "birth_date": _iso_day(entry.birth_date),
+        "date": _iso_day(entry.date),
+        "time": texts.clock(entry.time),
+        "referrer": entry.referrer.replace("^", ", ", 1),
+    }
 
 
-def _with_untouched(typed: Entry, stored: Entry, texts: Texts) -> Entry:
-    """The typed entry, with the stored value in each field that is still as the form showed it."""
-    family, _, given = stored.patient_name.partition("^")
-    shown = replace(
-        stored,
-        patient_name=f"{family.strip()}^{given.strip()}",
-        birth_date=_iso_day(stored.birth_date),
-        date=_iso_day(stored.date),
-        time=texts.clock(stored.time),
-        referrer=stored.referrer.replace("^", ", ", 1),
-        issuer="",  # the form has no such field
-    )
-    untouched = {name for name, text in asdict(typed).items() if text == getattr(shown, name)}
-    if typed.patient_id != stored.patient_id:
-        untouched.discard("issuer")
-    return replace(typed, **{name: getattr(stored, name) for name in untouched})
+def _values_in(fields: Mapping[str, str]) -> dict[str, str]:
+    """The typed values by their names in `Entry`. The form has no issuer."""
+    name = f"{fields.get('family', '').strip()}^{fields.get('given', '').strip()}"
+    values = {key: fields.get(key, "") for key in Entry.__struct_fields__ if key != "issuer"}
+    return values | {"patient_name": name}
+
+
+def _changed_by(form: Form, stored: Entry, texts: Texts) -> Entry:
+    """An entry with the user's changes. Other values stay exact, such as a time's seconds."""
+    present = _fields_of(stored, texts)
+    fields = form.merged(present)
+    typed = _values_in(fields).items() - _values_in(present).items()
+    entry = replace(stored, **dict(typed))
+    if "consent" in form or (entry.patient, entry.sex) != (stored.patient, stored.sex):
+        form.check(stored.patient_id)  # else one patient's data or consent would go to another
+    return entry if entry.patient_id == stored.patient_id else replace(entry, issuer="")
 
 
 def _start_in(asked: Mapping[str, str]) -> int:
