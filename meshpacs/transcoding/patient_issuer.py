@@ -192,10 +192,14 @@ def checked_issuer(name: str, own: str) -> str:
         LocalFault: it has no letters that all character sets have, or it is this clinic.
     """
     issuer = plain_issuer(name)
-    if not issuer or issuer == own:
+    if not issuer:
         raise LocalFault(
-            "The Issuer of Patient ID is missing, or it is this clinic.",
-            "Write its name in Latin letters.",
+            "The Issuer of Patient ID is missing.",
+            "Write its name in Latin letters." if name else "Enter the other clinic's name.",
+        )
+    if issuer == own:
+        raise LocalFault(
+            "The Issuer of Patient ID is this clinic.", "Enter the other clinic's name."
         )
     return issuer
 

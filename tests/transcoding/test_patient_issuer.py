@@ -125,6 +125,6 @@ async def test_an_import_says_whose_numbers_a_cd_has(tmp_path):
 
 def test_the_issuer_of_foreign_numbers_is_another_clinic():
     assert checked_issuer("Klinik Süd", "NORD") == "Klinik Sued"
-    for name in ("NORD", "山田", ""):
-        with pytest.raises(LocalFault, match="missing, or it is this clinic"):
+    for name, words in {"NORD": "is this clinic", "山田": "Latin", "": "missing. Enter"}.items():
+        with pytest.raises(LocalFault, match=words):
             checked_issuer(name, "NORD")

@@ -149,6 +149,15 @@ def test_zip64_is_read_and_a_bad_zip_file_keeps_no_other_out(
     assert page.get_by_text("cut.zip: The zip file cannot be read here").is_visible()
 
 
+@pytest.mark.release
+def test_the_files_of_a_broken_upload_are_not_called_refused(nodes, open_page, tmp_path):
+    (tmp_path / "1").write_bytes(instance(8, study=HERE))
+    page = open_page(nodes[0], "/upload", role="staff")
+    page.route("**/upload/file*", lambda route: route.fulfill(body="{"))  # it breaks off
+    page.locator("input[multiple]").set_input_files(tmp_path / "1")
+    page.get_by_text("1 file did not reach the node.").wait_for()
+
+
 def test_viewers_only_look(nodes, open_page):
     page = open_page(nodes[0], "/studies", role="viewer")
     page.get_by_role("checkbox").first.check()

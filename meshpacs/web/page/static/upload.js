@@ -1,7 +1,7 @@
 // The view "Upload": sends the DICOM files of folders, zip files and CDs.
 
 import { post, sendWith } from "./forms.js";
-import { ask } from "./node_requests.js";
+import { ask, Refusal } from "./node_requests.js";
 import { DamagedMember, members, unpack, ZipBomb } from "./zip.js";
 
 const drop = document.getElementById("drop");
@@ -74,9 +74,11 @@ async function filesIn(name, open) {
   }
 }
 
+class BadZip extends Error {}
+
 async function refuseZip(error) {
-  if (error instanceof DamagedMember) throw new Error(texts.damaged);
-  throw new Error(error instanceof ZipBomb ? words("zip_bomb", { n: limits.ratio }) : texts.bad_zip);
+  if (error instanceof DamagedMember) throw new BadZip(texts.damaged);
+  throw new BadZip(error instanceof ZipBomb ? words("zip_bomb", { n: limits.ratio }) : texts.bad_zip);
 }
 
 // ---------------------------------------------------------------- sending
@@ -86,7 +88,7 @@ async function upload(files) {
   uploading = true;
   drop.inert = true;
   problems.replaceChildren();
-  const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], studies: new Map(), stored: 0, unchanged: 0, conflict: 0, refused: 0, skipped: 0 };
+  const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], studies: new Map(), stored: 0, unchanged: 0, conflict: 0, refused: 0, unsent: 0, skipped: 0 };
   try {
     const all = [];
     for (const [name, open] of files) {
@@ -138,11 +140,12 @@ async function sendFile(name, open, sent) {
     }
   } catch (error) {
     if (!error.message) throw error; // the user has cancelled
-    reply = { result: "refused", words: error.message };
+    const isRefused = error instanceof Refusal || error instanceof BadZip;
+    reply = isRefused ? { result: "refused", words: error.message } : { result: "unsent", words: texts.not_sent };
   }
   sent[reply.result] += 1;
   if (reply.study) sent.studies.set(reply.study, reply.title);
-  if (reply.result === "refused") note(`${name}: ${reply.words}`, "bad");
+  if (["refused", "unsent"].includes(reply.result)) note(`${name}: ${reply.words}`, "bad");
 }
 
 /** Get the answer to a question, unless there are more answers than the file was sent with. */
@@ -188,7 +191,7 @@ function showProgress(done, total) {
 }
 
 function showResult(sent) {
-  const counts = ["stored", "unchanged", "conflict", "refused", "skipped"].filter((name) => sent[name]);
+  const counts = ["stored", "unchanged", "conflict", "refused", "unsent", "skipped"].filter((name) => sent[name]);
   const text = document.createElement("p");
   text.textContent = counts.map((name) => words(name, { n: sent[name] })).join(" ") || texts.nothing;
   const links = [...sent.studies].slice(0, 20).map(([uid, title], index) =>
