@@ -14,7 +14,16 @@ from meshpacs.node.core.view_json import Json
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.query.delivery import is_uid
 from meshpacs.web.page.forms import read_form
-from meshpacs.web.page.view_base import Effect, PageWriter, Views, caller_of, done, get, post, texts_of
+from meshpacs.web.page.view_base import (
+    Effect,
+    PageWriter,
+    Views,
+    caller_of,
+    done,
+    get,
+    post,
+    texts_of,
+)
 from meshpacs.web.page.viewer.images import Images
 from meshpacs.web.sharing.admin_routes import ShareBody, ShareRequests
 from meshpacs.web.sharing.share_url import NoLinkAddress, link_address

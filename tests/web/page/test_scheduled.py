@@ -121,7 +121,9 @@ async def test_an_old_form_gives_nothing_of_its_patient_to_another(nord, tmp_pat
     old = dict(re.findall(r'name="(\w+)" value="(.*?)"', await text_of(person, address)))
     await person.post(address, NEW | {"patient_id": "10"})
     shown = json.dumps({name: old.get(name) for name in change})
-    assert b"has changed since" in (await person.post(address, old | change | {"_shown": shown})).body
+    assert (
+        b"has changed since" in (await person.post(address, old | change | {"_shown": shown})).body
+    )
 
 
 async def test_a_missing_id_is_refused_and_no_foreign_id_is_filled_in(nord, tmp_path):

@@ -127,6 +127,7 @@ class PracticeViews(Views):
         return self._writer.page(
             request,
             "practice.html",
+            status=200,
             departments=view.departments,
             ignored=view.ignored,
             refused_hosts=view.refused_hosts,
@@ -163,7 +164,7 @@ class PracticeViews(Views):
         decided = await departments.decide(
             self._node, code, decision, sender=sender, modality=modality
         )
-        return _back(request, "refused" if decided.reasons else "decided")
+        return _back(request, "refused" if decided.reasons else "department")
 
     @post("/practice/results", UserRole.STAFF)
     async def decide_result(self, request: Request) -> Response:
@@ -176,7 +177,8 @@ class PracticeViews(Views):
     @get("/settings/practice/senders", UserRole.ADMINISTRATOR)
     async def recent_senders(self, request: Request) -> Response:
         """The list of recent senders in the settings, which refreshes itself."""
-        return self._writer.page(request, "practice_senders.html", **senders(self._node))
+        values = senders(self._node)
+        return self._writer.page(request, "practice_senders.html", status=200, **values)
 
     @post("/settings/practice/approve", UserRole.ADMINISTRATOR, Effect.ADDS)
     async def approve(self, request: Request) -> Response:

@@ -220,7 +220,7 @@ class ScheduledViews(Views):
                 rejected = await self._node.patients.person_of(other)
                 patients = patient_in(study.record), rejected.patient
                 return await after_rejection(self._writer, request, patients, back)
-        return done(request, back, "practice.done_decided")
+        return done(request, back, "scheduled.undone" if "undo" in form else "scheduled.linked")
 
     # ------------------------------------------------------------ the form
 
@@ -270,10 +270,10 @@ class ScheduledViews(Views):
         else:
             typed = Entry(**_values_in(form))
         entry = checked_entry(typed, datetime.now(UTC).astimezone(), stored)
-        meant = {stored and stored.modality, *await self._node.finder.modalities()}
-        if "unusual" not in form and entry.modality not in meant:
-            if warning := unusual_modality(entry.modality):
-                raise Doubt(warning, "unusual")
+        usual = {stored and stored.modality, *await self._node.finder.modalities()}
+        is_meant = "unusual" in form or entry.modality in usual
+        if not is_meant and (warning := unusual_modality(entry.modality)):
+            raise Doubt(warning, "unusual")
         is_same = stored and (stored.patient, stored.accession) == (entry.patient, entry.accession)
         if "anyway" not in form and not is_same:
             await self._check_patient(entry, step, texts_of(request))
@@ -296,7 +296,8 @@ class ScheduledViews(Views):
             name, day = person_name(known.patient_name), texts.day(known.birth_date)
             warning = joined(
                 name and phrase("The archive has the name {name} for this Patient ID.", name=name),
-                day and phrase("The archive has the birth date {day} for this Patient ID.", day=day),
+                day
+                and phrase("The archive has the birth date {day} for this Patient ID.", day=day),
             )
         if not warning:
             return
