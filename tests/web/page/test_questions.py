@@ -22,7 +22,7 @@ async def test_a_question_and_its_answer_on_the_page(tmp_path):
         assert (await sued.get("/questions/count")).body == b"1"
         pages = [await sued.get("/questions"), await sued.get(path)]
         await three.sued.service.reports.sign(STUDY, TEXT, signer="Dora")
-        assert b'name="report"' in (await sued.get(path)).body
+        assert b'name="report" type="checkbox" checked' in (await sued.get(path)).body
         await sued.post(path, {"text": TEXT, "report": "on"})
         await reaches(three.west, "answered")
         assert b"Show the new answer" in (await west.get(f"{path}?part=state")).body

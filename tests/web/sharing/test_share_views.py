@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.web.app import web_app
 from meshpacs.web.sharing.app import Sharing
 from meshpacs.web.users import UserRole
@@ -55,6 +56,16 @@ async def test_staff_make_a_link_see_it_listed_and_end_it(node, tmp_path):
     ended = await browser.post(f"/share/{STUDY}/revoke", {"link": link[1]})
     assert ended.status == 303
     assert "was revoked" in (await browser.get(f"/share/{STUDY}")).body.decode()
+
+
+async def test_a_used_link_can_be_revoked_as_its_visitor_still_has_access(node, tmp_path):
+    browser = await _signed_in(node, tmp_path, UserRole.STAFF)
+    await browser.post(f"/share/{STUDY}", {"valid": "day", "once": "on"})
+    shares = browser.sharing.requests._shares
+    await shares._replace(replace(shares.all()[0], opened_us=(1,)))
+    page = (await browser.get(f"/share/{STUDY}")).body
+    assert b"its limit of uses" in page
+    assert b">Revoke<" in page
 
 
 async def test_viewers_cannot_share(node, tmp_path):
