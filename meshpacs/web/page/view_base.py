@@ -200,6 +200,12 @@ class PageWriter:
         """Answer a form with a page that has a secret, and is therefore shown only once."""
         return SecretPage(self.write(request, template, **values), 200, HEADERS)
 
+    def error(self, request: Request, error: MeshError, status: int) -> Response:
+        """Answer with an error. A view calls this only for another status than that of `raise`."""
+        if _wants_json(request):
+            return json_error(request, error, status)
+        return self.page(request, "error.html", status=status, error=error)
+
 
 class Views:
     """A part of the page. Its methods with `@get` or `@post` are routes; `app.py` lists it."""
@@ -411,7 +417,7 @@ class ViewHandler:
         role = self._view.role
         if request.method not in SAFE_METHODS and is_from_other_site(request.scope):
             error = LocalFault("The request came from another site's page.", "Use this page.")
-            return self._error(request, error, 403)
+            return self._writer.error(request, error, 403)
         if role is None:
             return None
         if caller is None:
@@ -427,7 +433,7 @@ class ViewHandler:
             "This needs the role {role}, and you have the role {other}.",
             "An administrator can change that under Settings.",
         ).format(role=texts(f"roles.{needed}"), other=texts(f"roles.{caller_of(request).role}"))
-        return self._error(request, error, 403)
+        return self._writer.error(request, error, 403)
 
     def _ask_to_sign_in(self, request: Request) -> Response:
         if request.method == "GET" and not _wants_json(request):
@@ -476,16 +482,11 @@ class ViewHandler:
                     "The page failed because of an error in meshpacs.",
                     "The node's log has the details.",
                 )
-                return self._error(request, fault, 500)
-            return self._error(request, fault, error_response(fault).status_code)
+                return self._writer.error(request, fault, 500)
+            return self._writer.error(request, fault, error_response(fault).status_code)
         if isinstance(response, EventStream):
             response.translate = partial(advice_text, texts_of(request).language)
         return response
-
-    def _error(self, request: Request, error: MeshError, status: int) -> Response:
-        if _wants_json(request):
-            return json_error(request, error, status)
-        return self._writer.page(request, "error.html", status=status, error=error)
 
 
 def json_error(request: Request, error: MeshError, status: int) -> Response:
