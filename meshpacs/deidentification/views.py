@@ -49,6 +49,11 @@ class SeriesView(Frozen, kw_only=True):
         """Whether OCR or a person has looked for text."""
         return self.is_searched or self.is_looked_at
 
+    @property
+    def state(self) -> tuple[object, ...]:
+        """All that a decision about the series depends on."""
+        return self.id, self.version, self.masks, self.why
+
 
 class LeftOutView(Frozen):
     why: Why
@@ -76,6 +81,11 @@ class ReviewView(Frozen, kw_only=True):
     """Warning codes: `no_ocr`, `no_pictures`, `vendor_values`, `lost_values`."""
     fault: str = ""
     """Why the preparation has stopped."""
+
+    @property
+    def state(self) -> list[object]:
+        """The series as they would be released. Ticks change while a page shows the review."""
+        return [series.state for series in self.series] if self.is_ready else []
 
 
 class Mask(Frozen, forbid_unknown_fields=True):

@@ -23,10 +23,12 @@ from meshpacs.web.page.texts import languages
 from meshpacs.web.page.view_base import (
     HEADERS,
     LANGUAGE_COOKIE,
+    Effect,
     PageWriter,
     Views,
     address,
     caller_of,
+    done,
     get,
     post,
     redirect,
@@ -67,7 +69,7 @@ class SignIn(Views):
     async def start(self, request: Request) -> Response:
         return redirect(request, self._writer.start)
 
-    @post("/language", role=None)
+    @post("/language", role=None, effect=Effect.READS)
     async def language(self, request: Request) -> Response:
         return await choose_language(request)
 
@@ -76,18 +78,18 @@ class SignIn(Views):
         """Ask for name and password."""
         return self._form(request, _local_path(request.query_params.get("next", "")))
 
-    @post("/sign-in", role=None)
+    @post("/sign-in", role=None, effect=Effect.ADDS)
     async def sign_in(self, request: Request) -> Response:
         """Begin a session, or say what is wrong."""
         form = await read_form(request)
         name = form.get("name", "")
         to = _local_path(form.get("next", ""))
-        texts = texts_of(request)
-        if problem := _delay(request, self._delays, name):
-            return self._form(request, to, name, problem, 429)
+        if delay := _delay(self._delays, name):
+            return self._writer.error(request, delay, 429)
         user = await self._is_right(request, name, form.get("password", ""))
         if user is None:
-            return self._form(request, to, name, texts("sign_in.wrong"), 403)
+            wrong = LocalFault("The name or the password is wrong.")
+            return self._writer.error(request, wrong, 403)
         if self._callers.factor_state(user) == "none":
             return self._admit(request, user, to)
         proof = request.cookies.get(_browser_cookie(user), "")
@@ -96,19 +98,18 @@ class SignIn(Views):
         ticket = self._tickets.begin(user.name, user.secrets, CODE_WAIT_S)
         return self._code_form(request, user, ticket, to)
 
-    @post("/sign-in/code", role=None)
+    @post("/sign-in/code", role=None, effect=Effect.ADDS)
     async def check_code(self, request: Request) -> Response:
         """The second step of a sign-in. A user's first code completes the set-up of the app."""
         form = await read_form(request)
-        texts = texts_of(request)
         ticket = form.get("ticket", "")
         to = _local_path(form.get("next", ""))
         waiting = self._tickets.find(ticket, prolong=False)
         user = self._callers.users.find(waiting.user) if waiting else None
         if waiting is None or user is None or user.secrets != waiting.secrets:
-            return self._form(request, to, "", texts("sign_in.again"), 403)
-        if problem := _delay(request, self._code_delays, user.name):
-            return self._code_form(request, user, ticket, to, problem, 429)
+            return self._form(request, to, texts_of(request)("sign_in.again"), 403)
+        if delay := _delay(self._code_delays, user.name):
+            return self._writer.error(request, delay, 429)
         self._code_delays.failed(user.name)
         act_for(_person(request, user.name))
         key = user.totp_key or second_factor.key_from(ticket)
@@ -119,7 +120,7 @@ class SignIn(Views):
             why = "used" if step else "wrong"
             log.warning("code_refused", user=user.name, why=why)
             self._node.audit.note(Event.SIGNED_IN, detail=f"{why} code", failed=True)
-            return self._code_form(request, user, ticket, to, texts(f"sign_in.code_{why}"), 403)
+            return self._writer.error(request, _code_error(is_used=bool(step)), 403)
         self._code_delays.succeeded(user.name)
         self._tickets.end(ticket)
         response = self._admit(request, proven, to, "with a code")
@@ -129,21 +130,20 @@ class SignIn(Views):
             response.set_cookie(_browser_cookie(user), proof, second_factor.REMEMBER_S, **options)
         return response
 
-    def _code_form(
-        self, request: Request, user: User, ticket: str, to: str, problem: str = "", status: int = 0
-    ) -> Response:
-        values = {"next": to, "ticket": ticket, "problem": problem, "new_key": ""}
+    def _code_form(self, request: Request, user: User, ticket: str, to: str) -> Response:
+        values = {"next": to, "ticket": ticket, "new_key": ""}
         if not user.totp_key:
             key = second_factor.key_from(ticket)
             clinic = self._node.names().get(self._node.node, "")
             code = segno.make(second_factor.key_uri(key, user.name, f"meshpacs {clinic}"))
             values |= {"new_key": key, "picture": code.svg_data_uri(scale=4, light="white")}
-        return self._writer.page(request, "sign_in_code.html", status=status, **values)
+        return self._writer.page(request, "sign_in_code.html", status=200, **values)
 
     def _admit(self, request: Request, user: User, to: str, how: str = "") -> Response:
         log.info("signed_in", user=user.name)
         self._node.audit.note(Event.SIGNED_IN, user=_person(request, user.name), detail=how)
-        return self._signed_in(request, user, to)
+        response = redirect(request, self._writer.start if to == START else to)
+        return self._with_session(request, user, response)
 
     async def _is_right(self, request: Request, name: str, password: str) -> User | None:
         """The user with this name and password.
@@ -163,27 +163,19 @@ class SignIn(Views):
             self._node.audit.note(Event.SIGNED_IN, user=_person(request, user.name), failed=True)
         return None
 
-    def _signed_in(self, request: Request, user: User, to: str) -> Response:
-        response = redirect(request, self._writer.start if to == START else to)
+    def _with_session(self, request: Request, user: User, response: Response) -> Response:
         before = self._callers.secret(request.headers)
         secret = self._callers.sessions.begin(user.name, user.secrets, self._callers.idle_s, before)
         response.set_cookie(self._callers.cookie, secret, **_private(request, "/"))
         return response
 
-    def _form(
-        self, request: Request, to: str, name: str = "", problem: str = "", status: int = 200
-    ) -> Response:
+    def _form(self, request: Request, to: str, problem: str = "", status: int = 200) -> Response:
+        no_users = self._callers.users.empty
         return self._writer.page(
-            request,
-            "sign_in.html",
-            status=status,
-            next=to,
-            name=name,
-            problem=problem,
-            no_users=self._callers.users.empty,
+            request, "sign_in.html", status=status, next=to, problem=problem, no_users=no_users
         )
 
-    @post("/sign-out", role=None)
+    @post("/sign-out", role=None, effect=Effect.ADDS)
     async def sign_out(self, request: Request) -> Response:
         if (caller := request.scope[CALLER]) and caller.session:
             log.info("signed_out", user=caller.name)
@@ -206,22 +198,33 @@ class SignIn(Views):
     @get("/password")
     async def password_form(self, request: Request) -> Response:
         """Ask for the old and the new password."""
-        return self._writer.page(request, "password.html", problem="")
+        return self._writer.page(request, "password.html")
 
-    @post("/password")
+    @post("/password", effect=Effect.ADDS)
     async def change_password(self, request: Request) -> Response:
-        """Give the user another password. All sessions end but this one."""
+        """Give the user another password. All sessions end but this one.
+
+        An old form replaces no newer password, because it must have the present one.
+        """
         session_of(caller_of(request))  # else a token of the same name would replace the code
         form = await read_form(request)
         name = caller_of(request).name
-        if problem := _delay(request, self._delays, name):
-            return self._writer.page(request, "password.html", problem=problem, status=429)
+        password = form.get("new", "")
+        check_repeated(password, form.get("repeated", password))
+        if delay := _delay(self._delays, name):
+            return self._writer.error(request, delay, 429)
         if not await self._is_right(request, name, form.get("old", "")):
-            problem = texts_of(request)("sign_in.old_wrong")
-            return self._writer.page(request, "password.html", problem=problem, status=403)
-        change = partial(change_user, self._callers.users.file, name, password=form.get("new", ""))
+            return self._writer.error(request, LocalFault("The current password is wrong."), 403)
+        change = partial(change_user, self._callers.users.file, name, password=password)
         user = await trio.to_thread.run_sync(change, limiter=self._comparing)
-        return self._signed_in(request, user, START)
+        response = done(request, self._writer.start, "sign_in.changed")
+        return self._with_session(request, user, response)
+
+
+def check_repeated(password: str, repeated: str) -> None:
+    """Raise `LocalFault` if a new password was not typed alike in both fields."""
+    if password != repeated:
+        raise LocalFault("The two passwords differ.", "Type them again.")
 
 
 async def choose_language(request: Request) -> Response:
@@ -240,10 +243,21 @@ async def choose_language(request: Request) -> Response:
     return response
 
 
-def _delay(request: Request, delays: SignInDelays, name: str) -> str:
-    """How long to wait after wrong attempts, as a sentence; empty if not at all."""
-    wait = delays.remaining_s(name)
-    return texts_of(request)("sign_in.wait", n=int(wait) + 1) if wait > 0 else ""
+def _delay(delays: SignInDelays, name: str) -> LocalFault | None:
+    """The error that says how long to wait after wrong attempts; None if not at all."""
+    wait_s = delays.remaining_s(name)
+    if wait_s <= 0:
+        return None
+    return LocalFault("Too many attempts.", "Try again in {n} s.").format(n=int(wait_s) + 1)
+
+
+def _code_error(*, is_used: bool) -> LocalFault:
+    if is_used:
+        return LocalFault("This code was already used.", "Wait for the next one.")
+    return LocalFault(
+        "The code is wrong.",
+        "If this keeps happening, check the clocks of the phone and of the node's host.",
+    )
 
 
 def _browser_cookie(user: User) -> str:

@@ -441,7 +441,7 @@ class ViewHandler:
         if "text/html" not in request.headers.get("accept", ""):
             error = LocalFault("You are not signed in.", "Sign in, and try again.")
             return json_error(request, error, 401)
-        values = {"next": "", "name": "", "problem": texts_of(request)("sign_in.not_saved")}
+        values = {"next": "", "problem": texts_of(request)("sign_in.not_saved")}
         return self._writer.page(request, "sign_in.html", status=401, no_users=False, **values)
 
     async def _submit(self, request: Request, caller: Caller | None) -> ASGIApp:

@@ -37,12 +37,11 @@ async def test_a_case_is_published_found_quizzed_edited_and_withdrawn(tmp_path):
         assert f'value="{study}.1.1 1" required checked' in shown
 
         form = {
-            "study": study, "community": chest(north).id, "series": f"{study}.1",
+            "study": study, "community": chest(north).id, f"series-{study}.1": "on",
             "key": f"{study}.1.1 1", "diagnosis": "Bulla <zz>", "discussion": "Erika <zz>",
         }  # fmt: skip
         refused = (await doctor.post("/publish", form, accept_language="de")).body.decode()
         assert "Die Diskussion enthält einen Namen oder eine Nummer des Patienten: Erika" in refused
-        assert "Erika &lt;zz&gt;</textarea>" in refused
         review = (await doctor.post("/publish", form | {"discussion": "<zz>"})).headers["location"]
         await until(lambda: not north.service.reviews.is_preparing(review.rpartition("/")[2]))
         assert "North, South, East" in await page(doctor, review)

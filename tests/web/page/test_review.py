@@ -31,7 +31,7 @@ async def test_a_head_scan_is_exported_only_while_faces_are_allowed(nord, tmp_pa
     reply = await person.post("/export/1.9", {"study": "1.9", "deidentify": "1"})
     export = reply.headers["location"]
     review = export.replace("/export/review", "/reviews")
-    while not (await person.get(f"{review}/progress")).json["ended"]:
+    while (await person.get(f"{review}/progress")).status == 200:
         await trio.sleep(0.05)
     for button, count in (("allow_faces", 1), ("withhold_faces", 2), ("allow_faces", 1)):
         with zipfile.ZipFile(io.BytesIO((await person.post(export)).body)) as packed:
@@ -45,7 +45,7 @@ async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_pa
     reply = await person.post("/export/1.9", {"study": "1.9", "deidentify": "1"})
     export = reply.headers["location"]
     review = export.replace("/export/review", "/reviews")
-    while not (await person.get(f"{review}/progress")).json["ended"]:
+    while (await person.get(f"{review}/progress")).status == 200:
         await trio.sleep(0.05)
     page = (await person.get(export, accept_language="de")).body.decode()
     assert "1 Instanz wird herausgegeben" in page
@@ -96,7 +96,7 @@ async def test_the_review_says_what_a_series_loses(nord, tmp_path):
     person = await browser(nord.service, tmp_path, UserRole.STAFF)
     reply = await person.post("/export/1.8", {"study": "1.8", "deidentify": "1"})
     review = reply.headers["location"].replace("/export/review", "/reviews")
-    while not (await person.get(f"{review}/progress")).json["ended"]:
+    while (await person.get(f"{review}/progress")).status == 200:
         await trio.sleep(0.05)
     page = (await person.get(review, accept_language="de")).body.decode()
     assert "Private Werte entfallen: Schichtzeiten, Auslesezeit" in page

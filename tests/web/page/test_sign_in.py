@@ -100,6 +100,8 @@ async def test_a_person_changes_the_own_password_with_the_old_one(browser):
     new = "another long one"
     assert (await browser.post("/password", {"old": "wrong", "new": new})).status == 403
     assert (await browser.post("/password", {"old": PASSWORD, "new": "short"})).status == 400
-    assert (await browser.post("/password", {"old": PASSWORD, "new": new})).status == 303
-    assert (await browser.get("/password")).status == 200
+    form = {"old": PASSWORD, "new": new}
+    assert b"differ" in (await browser.post("/password", form | {"repeated": "typo"})).body
+    assert (await browser.post("/password", form)).status == 303
+    assert b"Your password is changed" in (await browser.get("/password")).body
     assert (await browser.sign_in(new)).status == 303

@@ -6,7 +6,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import MeshError
-from meshpacs.web.page.view_base import Views, get, post, redirect
+from meshpacs.web.page.forms import read_form
+from meshpacs.web.page.view_base import Views, done, get, post
 from meshpacs.web.page.viewer.images import check_uid
 from meshpacs.web.users import UserRole
 
@@ -53,8 +54,11 @@ class CaseViews(Views):
     async def withdraw(self, request: Request) -> Response:
         name = request.path_params["name"]
         study = check_uid(request.path_params["study"])
+        form = await read_form(request)
+        case = await self._node.cases.case(name, study)
+        form.check((case.diagnosis, case.discussion))
         await self._node.publishing.withdraw(name, study)
-        return redirect(request, "/cases")
+        return done(request, "/cases", "cases.withdrawn")
 
 
 def frame_in(text: str) -> int:

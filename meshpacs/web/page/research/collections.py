@@ -80,7 +80,10 @@ class CollectionViews(Views):
 
     @post("/collections/{name}/labels", UserRole.STAFF)
     async def label(self, request: Request) -> Response:
-        """Add a label to the selected series. If all of them already have it, remove it instead."""
+        """Add a label to the selected series. If all of them already have it, remove it instead.
+
+        `gallery.js` decides that by the labels that it shows, and sends a field for each series.
+        """
         studies = open_collection(self._node, request)
         datasets = self._node.datasets
         form = await read_form(request)
@@ -88,9 +91,11 @@ class CollectionViews(Views):
         if not (chosen := form.filled("series")):
             raise LocalFault("No series is selected.", "Select one, and then a label.")
         before = await datasets.labels(studies.collection)
-        if all(before.get(uid, {}).get(key) == value for uid in chosen):
+        present = {uid: before.get(uid, {}).get(key, "") for uid in chosen}
+        if set(present.values()) == {value}:
             value = ""
-        _, labels = await datasets.label(studies, {uid: {key: value} for uid in chosen})
+        sent = form.merged(present)
+        _, labels = await datasets.label(studies, {u: {key: sent.get(u, value)} for u in chosen})
         if "application/json" in request.headers.get("accept", ""):
             return JSONResponse(labels, headers=HEADERS)
         return redirect(request, f"/collections/{studies.collection.id}?{request.url.query}")

@@ -5,20 +5,24 @@ from urllib.parse import quote
 
 import trio
 from starlette.requests import Request
-from starlette.responses import JSONResponse, Response
+from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.deidentification.pseudonym_table import FILE, PseudonymRow, table_file
 from meshpacs.deidentification.views import Decisions, Mask, ReviewView
-from meshpacs.web.page.forms import read_form
+from meshpacs.web.page.forms import invalid_form, read_form
 from meshpacs.web.page.view_base import (
     HEADERS,
+    Effect,
     Views,
     caller_of,
     csv_delimiter,
+    done,
     get,
     post,
     redirect,
+    status_answer,
+    texts_of,
 )
 from meshpacs.web.users import UserRole
 
@@ -44,11 +48,11 @@ class ReviewViews(Views):
 
     @get("/reviews/{name}/progress", UserRole.STAFF)
     async def progress(self, request: Request) -> Response:
+        """The live part of a preparation, and then the view that shows the review."""
         view = await self._view(request)
-        has_ended = view.is_ready or bool(view.fault)
-        return JSONResponse(
-            {"done": view.done, "total": view.total, "ended": has_ended}, 200, HEADERS
-        )
+        if view.is_ready or view.fault:
+            return redirect(request, _own_address(request.query_params.get("back", "")))
+        return self._page(request, "review_progress.html", view=view)
 
     @get("/reviews/{name}/series/{series}", UserRole.STAFF)
     async def series(self, request: Request) -> Response:
@@ -69,7 +73,7 @@ class ReviewViews(Views):
         file = await self._node.reviews.picture(await self._name(request), series, number)
         return Response(file, 200, HEADERS, "image/jpeg")
 
-    @post("/reviews/{name}/pseudonyms", UserRole.STAFF)
+    @post("/reviews/{name}/pseudonyms", UserRole.STAFF, Effect.READS)
     async def pseudonyms(self, request: Request) -> Response:
         tables = self._node.collections.pseudonym_tables
         return await table_download(request, await tables.of_review(await self._name(request)))
@@ -78,11 +82,14 @@ class ReviewViews(Views):
     async def decide(self, request: Request) -> Response:
         """Apply the decisions in any of the review's forms.
 
-        The field `shown` lists the words for which the form had check boxes.
+        The field `shown` lists the words for which the form had check boxes, and `about` the
+        series that it has judged. A tick or a mask changes nothing but itself.
         """
         name = await self._name(request)
         form = await read_form(request)
         values = form.filled
+        if about := values("about"):
+            form.check([(await self._node.reviews.series(name, key)).state for key in about])
 
         def masks(numbers: tuple[str, ...] | list[str]) -> tuple[Mask, ...]:
             if len(numbers) != 4:
@@ -106,8 +113,8 @@ class ReviewViews(Views):
         )
         await self._node.reviews.decide(name, decisions)
         if not form.get("next"):  # the script saves a tick
-            return Response(None, 204, HEADERS)
-        return redirect(request, quote(_own_path(form["next"]), "/?&=%#+:"))
+            return status_answer(texts_of(request)("review.saved"))
+        return done(request, _own_address(form["next"]), "review.decided")
 
 
 async def table_download(request: Request, rows: list[PseudonymRow]) -> Response:
@@ -119,11 +126,12 @@ async def table_download(request: Request, rows: list[PseudonymRow]) -> Response
 
 def _number(text: str) -> int:
     if not re.fullmatch("[0-9]{1,9}", text):
-        raise LocalFault(
-            "The submitted form is incomplete or invalid.",
-            "Reload the page, and send it from there.",
-        )
+        raise invalid_form()
     return int(text)
+
+
+def _own_address(path: str) -> str:
+    return quote(_own_path(path), "/?&=%#+:")
 
 
 def _own_path(path: str) -> str:

@@ -1,36 +1,46 @@
 // The gallery: keys 1 to 9 set labels, and arrow keys move between the series.
 
+import { post, say, sendWith, showError } from "./forms.js";
+
 const form = document.querySelector(".gallery");
 const tiles = [...form.querySelectorAll("[data-series]")];
 const buttons = [...form.querySelectorAll("[name=set]")];
-const problem = form.querySelector("[role=alert]");
 let current = tiles[0];
 let saving = Promise.resolve(); // one after the other, so that the last key counts
 
+const labelsOf = (tile) => Object.fromEntries([...tile.querySelectorAll(".tag")].map((tag) => tag.textContent.split(/=(.*)/s)));
+const ticked = () => tiles.filter((tile) => tile.querySelector(":checked"));
+
+function showLabels(tile, labels) {
+  const pairs = Object.entries(labels).filter(([, value]) => value);
+  const tag = (pair) => Object.assign(document.createElement("bdi"), { className: "tag strong", textContent: pair.join("=") });
+  tile.querySelector("p").replaceChildren(...pairs.map(tag));
+}
+
+/** Add a label, or remove it if all chosen series show it. After a conflict they show the colleague's. */
 async function save(label, chosen) {
-  const body = new URLSearchParams([["set", label], ...chosen.map((tile) => ["series", tile.dataset.series])]);
-  const response = await fetch(form.action, { method: "POST", body, headers: { Accept: "application/json" } });
-  const answer = await response.json();
-  if (!response.ok) return showProblem(`${answer.what} ${answer.mend}`);
-  problem.hidden = true;
-  for (const tile of chosen) {
-    const tags = Object.entries(answer[tile.dataset.series]).map((pair) =>
-      Object.assign(document.createElement("bdi"), { className: "tag strong", textContent: pair.join("=") }),
-    );
-    tile.querySelector("p").replaceChildren(...tags);
+  const [key, value] = label.split(/=(.*)/s);
+  const shown = Object.fromEntries(chosen.map((tile) => [tile.dataset.series, labelsOf(tile)[key] ?? ""]));
+  const wanted = Object.values(shown).every((old) => old === value) ? "" : value;
+  const fields = Object.keys(shown).flatMap((uid) => [["series", uid], [uid, wanted]]);
+  try {
+    const answer = await post(form, form.action, new URLSearchParams([["set", label], ["_shown", JSON.stringify(shown)], ...fields]));
+    for (const tile of chosen) showLabels(tile, answer[tile.dataset.series]);
+    say(form, "status", form.dataset.saved);
+  } catch (error) {
+    const present = { ...shown, ...error.present };
+    for (const tile of chosen) showLabels(tile, { ...labelsOf(tile), [key]: present[tile.dataset.series] });
+    throw Object.assign(error, { present: {} });
   }
 }
 
-function showProblem(text) {
-  problem.textContent = text;
-  problem.hidden = false;
-}
-
-const ticked = () => tiles.filter((tile) => tile.querySelector(":checked"));
-
 function setLabel(label, chosen) {
-  for (const tile of chosen) tile.querySelector("input").checked = false;
-  saving = saving.then(() => save(label, chosen)).catch(() => showProblem(form.dataset.failed));
+  const boxes = ticked().map((tile) => tile.querySelector("input"));
+  for (const box of boxes) box.checked = false;
+  return (saving = saving.then(() => save(label, chosen)).catch((error) => {
+    for (const box of boxes) box.checked = true;
+    showError(form, error);
+  }));
 }
 
 function move(step) {
@@ -40,10 +50,7 @@ function move(step) {
 
 form.addEventListener("focusin", ({ target }) => (current = target.closest("[data-series]") ?? current));
 form.addEventListener("error", ({ target }) => target.remove(), true); // the modality stands in
-form.addEventListener("submit", (event) => {
-  event.preventDefault();
-  setLabel(event.submitter.value, ticked());
-});
+sendWith(form, (_, button) => setLabel(button.value, ticked()));
 
 addEventListener("keydown", (event) => {
   if (!current || event.ctrlKey || event.altKey || event.metaKey || event.target.closest(".gallery-search")) return;

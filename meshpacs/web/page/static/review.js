@@ -1,21 +1,8 @@
-// A review: shows its progress, saves each tick at once, and lets the pointer draw a mask.
+// A review: saves each tick at once, and lets the pointer draw a mask.
 
-const POLL_MS = 1000;
-
-async function follow(progress) {
-  try {
-    const response = await fetch(progress.dataset.progress, { headers: { "X-Background": "1", Accept: "application/json" } });
-    const { done, total, ended } = await response.json();
-    if (ended || !response.ok) return location.reload();
-    Object.assign(progress, { max: total || 1, value: done });
-  } catch {
-    // The node restarts.
-  }
-  setTimeout(follow, POLL_MS, progress);
-}
+import { post, say, sendWith, showError } from "./forms.js";
 
 function saveTicks(form) {
-  const output = form.querySelector("output");
   const [saveButton, allButton] = form.querySelectorAll("button");
   const unsaved = new Set();
   let saving = Promise.resolve();
@@ -24,17 +11,21 @@ function saveTicks(form) {
     const sent = [...unsaved].map((box) => [box, box.checked]);
     if (!sent.length) return;
     const body = new URLSearchParams(sent.map(([box, checked]) => [checked ? "tick" : "shown", box.value]));
-    const response = await fetch(form.action, { method: "POST", body, keepalive: true }).catch(() => null);
-    if (response?.ok) for (const [box, checked] of sent) if (box.checked === checked) unsaved.delete(box);
-    output.textContent = response?.ok ? form.dataset.saved : form.dataset.failed;
-    output.className = response?.ok ? "good" : "bad";
-    saveButton.hidden = Boolean(response?.ok);
+    try {
+      say(form, "status", (await post(form, form.action, body)).status);
+      for (const [box, checked] of sent) if (box.checked === checked) unsaved.delete(box);
+      saveButton.hidden = true;
+    } catch (error) {
+      showError(form, error);
+      saveButton.hidden = false;
+    }
   }
   function save(...boxes) {
     for (const box of boxes) unsaved.add(box);
-    saving = saving.then(send);
+    return (saving = saving.then(send));
   }
 
+  sendWith(form, () => save());
   saveButton.hidden = true;
   allButton.hidden = false;
   form.addEventListener("change", ({ target }) => save(target));
@@ -48,8 +39,7 @@ function saveTicks(form) {
     if (!unsaved.size || event.target === form) return;
     event.preventDefault();
     event.stopPropagation();
-    save();
-    await saving;
+    await save();
     if (unsaved.size) saveButton.focus();
     else event.target.requestSubmit(event.submitter);
   }, true);
@@ -94,6 +84,5 @@ function drawMasks(form) {
   }
 }
 
-document.querySelectorAll("[data-progress]").forEach(follow);
 document.querySelectorAll("[data-words]").forEach(saveTicks);
 document.querySelectorAll("[data-mask]").forEach(drawMasks);

@@ -63,7 +63,7 @@ async function showForm(request) {
   const [form, error] = [answer.querySelector("form.sign-in"), answer.querySelector("[role=alert]")];
   if (!form) return void (error && dialog.querySelector("h1 + p")?.replaceWith(error));
   form.querySelector("h1").after(element("p", { className: "quiet", textContent: texts.ended }));
-  if (form.elements.name) form.elements.name.value ||= user;
+  if (form.elements.name) form.elements.name.value = user;
   dialog.replaceChildren(form);
   (form.elements.code ?? form.elements.password).focus();
 }

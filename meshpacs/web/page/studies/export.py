@@ -7,6 +7,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, first_text
 from meshpacs.dataset.dicom_json import readable
 from meshpacs.dataset.person_names import readable_names
@@ -19,7 +20,7 @@ from meshpacs.query.query import Status
 from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.texts import Texts
-from meshpacs.web.page.view_base import STATIC, TEMPLATES, Views, get, post, redirect, texts_of
+from meshpacs.web.page.view_base import STATIC, TEMPLATES, Effect, Views, done, get, post, texts_of
 from meshpacs.web.page.viewer.report_html import inline_modules, report_html
 from meshpacs.web.page.viewer.stacks import text
 from meshpacs.web.users import UserRole
@@ -29,7 +30,7 @@ class ExportViews(Views):
     """Lets staff export studies, as `meshpacs export` does."""
 
     @get("/export/{study}", UserRole.STAFF)
-    async def show(self, request: Request, *, none_chosen: bool = False) -> Response:
+    async def show(self, request: Request) -> Response:
         """The studies of a study's patient, to choose from."""
         study = request.path_params["study"]
         person = await self._node.patients.person_of(study)
@@ -43,7 +44,6 @@ class ExportViews(Views):
         return self._writer.page(
             request,
             "export.html",
-            status=400 if none_chosen else 200,
             study=study,
             names=readable_names(first_text(person.study.record, PATIENT_NAME)),
             birth_date=text(person.study.record, "PatientBirthDate"),
@@ -52,19 +52,19 @@ class ExportViews(Views):
                 names[member.node] for member in asked if member.status is not Status.ANSWERED
             ],
             withholding=sorted(map(self._node.context.name_of, found.withholding)),
-            none_chosen=none_chosen,
             has_matching_priors=await self._node.exports.count_matching_priors(study) > 0,
         )
 
-    @post("/export/{study}", UserRole.STAFF)
+    @post("/export/{study}", UserRole.STAFF, Effect.ADDS)
     async def export(self, request: Request) -> ASGIApp:
         """Send the chosen studies."""
         form = await read_form(request)
         chosen = form.filled("study")
         if not chosen:
-            return await self.show(request, none_chosen=True)
+            raise LocalFault("Select at least one study.")
         if "deidentify" in form:
-            return redirect(request, f"/export/review/{await self._node.exports.review(chosen)}")
+            name = await self._node.exports.review(chosen)
+            return done(request, f"/export/review/{name}", "export.review_begun")
         medium = await self._node.exports.for_patient(chosen)
         return zip_download(self._node, medium, texts_of(request), datetime.now(UTC))
 
@@ -77,9 +77,11 @@ class ExportViews(Views):
     @post("/export/review/{name}", UserRole.STAFF)
     async def export_reviewed(self, request: Request) -> ASGIApp:
         name = request.path_params["name"]
-        if "discard" in await read_form(request):
+        form = await read_form(request)
+        form.check((await self._node.exports.continued_review(name)).state)
+        if "discard" in form:
             await self._node.exports.discard_review(name)
-            return redirect(request, "/studies")
+            return done(request, "/studies", "review.discarded")
         medium = await self._node.exports.deidentified(name)
         return zip_download(self._node, medium, texts_of(request), datetime.now(UTC))
 
