@@ -23,6 +23,8 @@ cut off from one that was mistyped.
 import hashlib
 import hmac
 import ipaddress
+import re
+from contextlib import suppress
 
 from nacl.signing import SigningKey
 from nacl.utils import random as random_bytes
@@ -248,6 +250,24 @@ def _pack_address(address: str) -> bytes:
 # ---------------------------------------------------------------- reading
 
 
+def invite_in(text: str) -> str:
+    """The invite within a command or a mail, or else the part of the text that is most like one."""
+    letters = plain_key(text.replace(">", ""))  # a mail may wrap and quote its lines
+    runs = re.findall(f"(?i:{PREFIX})(?=([{ALPHABET}]{{{LENGTH_CHARACTERS},}}))", letters)
+    for run in runs:
+        invite = (PREFIX + run)[: _stated_length(run)]
+        with suppress(BadInvite):
+            read_invite(invite)
+            return invite
+    return PREFIX + max(runs, key=len) if runs else text
+
+
+def _stated_length(text: str) -> int:
+    """The length of a whole invite, according to its first characters after the prefix."""
+    high, low = (ALPHABET.index(character) for character in text[:LENGTH_CHARACTERS])
+    return high * len(ALPHABET) + low
+
+
 def read_invite(text: str) -> Invite:
     """Read an invite as a user has pasted it.
 
@@ -270,8 +290,7 @@ def read_invite(text: str) -> Invite:
             ).format(position=position, character=character)
     if len(text) <= LENGTH_CHARACTERS:
         raise BadInvite("This is not an invite: it is too short.", REMEDY)
-    high, low = (ALPHABET.index(character) for character in text[:LENGTH_CHARACTERS])
-    expected = high * len(ALPHABET) + low
+    expected = _stated_length(text)
     length = len(PREFIX) + len(text)
     if length > MAX_INVITE_CHARACTERS:
         raise BadInvite("This is not an invite: it is too long.", REMEDY)

@@ -16,6 +16,7 @@ from meshpacs.mesh.membership.invite import (
     Invite,
     _from_base58,
     _write_body,
+    invite_in,
     invite_psk,
     make_invite,
     mesh_psk,
@@ -95,6 +96,19 @@ def test_the_representation_has_neither_seed_nor_secret() -> None:
 )
 def test_an_invite_is_read_despite_changes_by_mail_and_chat_programs(pasted: str) -> None:
     assert read_invite(pasted) == INVITE
+
+
+@pytest.mark.parametrize(
+    "mail",
+    [
+        f"Dear Eva,\nhere is the invite for meshpacs:\n\n{TEXT}\n\nBest wishes\nBen",
+        f"Ben wrote:\n> {TEXT[:70]}\n> {TEXT[70:]}\n> See you",
+        f"Run meshpacs join '{TEXT}' --name NAME",
+        TEXT.removeprefix("meshpacs:"),
+    ],
+)
+def test_an_invite_is_found_in_a_mail(mail: str) -> None:
+    assert read_invite(invite_in(mail)) == INVITE
 
 
 def test_the_text_has_only_letters_and_digits_that_do_not_look_alike() -> None:

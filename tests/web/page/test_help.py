@@ -57,6 +57,12 @@ def test_a_message_links_to_the_page_that_it_cites():
 
 
 @pytest.mark.expensive
+@pytest.mark.parametrize("words", ["2FA", "two-factor", "two+factor"])
+async def test_the_second_factor_is_found_by_its_usual_names(browser, words):
+    assert b"administration#require-a-second-factor" in (await browser.get(f"/help?q={words}")).body
+
+
+@pytest.mark.expensive
 async def test_a_search_leads_to_the_section_that_has_all_words(browser):
     page = (await browser.get("/help?q=Upload+imag")).body.decode()
     assert re.search(r'<li>\s*<a href="(.*?)"', page)[1] == "/help/viewer#upload-images"
