@@ -141,6 +141,7 @@ def test_an_encrypted_backup_is_restored_in_the_browser_with_the_paper_alone(chr
             page.get_by_label("Password", exact=True).fill(PASSWORD)
             page.get_by_label("Name").fill("eva")
             north.click("Sign in")
+            page.wait_for_url("**/mesh")
             north.click("Studies")
             page.get_by_text("Thorax North").wait_for()
 
