@@ -253,13 +253,14 @@ def _pack_address(address: str) -> bytes:
 def invite_in(text: str) -> str:
     """The invite within a command or a mail, or else the part of the text that is most like one."""
     letters = plain_key(text.replace(">", ""))  # a mail may wrap and quote its lines
-    runs = re.findall(f"(?i:{PREFIX})(?=([{ALPHABET}]{{{LENGTH_CHARACTERS},}}))", letters)
+    runs: list[str] = re.findall(f"(?i:{PREFIX})(?=([{ALPHABET}]{{{LENGTH_CHARACTERS},}}))", letters)
     for run in runs:
         invite = (PREFIX + run)[: _stated_length(run)]
         with suppress(BadInvite):
             read_invite(invite)
             return invite
-    return PREFIX + max(runs, key=len) if runs else text
+    is_surrounded = runs and not letters.startswith(PREFIX)
+    return PREFIX + max(runs, key=len) if is_surrounded else text
 
 
 def _stated_length(text: str) -> int:
