@@ -4,6 +4,7 @@ import queue
 import re
 import threading
 from functools import partial
+from urllib.parse import urlsplit
 
 import pytest
 import trio
@@ -89,9 +90,11 @@ def walk_to_progress(page, *arguments, **options):
     page.unroute(PROGRESS)
 
 
-def download(page, name):
+def download(page, route):
+    """The name of the file that the browser gets from the form of a route."""
+    form = page.locator(f"form[action$='{route.rpartition('}')[2] or urlsplit(page.url).path}']")
     with page.expect_download() as sent:
-        page.get_by_role("button", name=name).first.click()
+        form.get_by_role("button", name="Download").first.click()
     return sent.value.suggested_filename
 
 
@@ -111,7 +114,7 @@ def test_a_request_is_decided_once_and_as_it_was_shown(mesh, page):
     walk(page, "/requests/{name}", withdraw, second_tab=REFUSED, asks=True)
     assert found.at(found.north, "more").state.reason == "No time"
     page.goto("/requests/lungs")
-    assert download(page, "Download").endswith(".csv")
+    assert download(page, "/requests/{name}/pseudonyms").endswith(".csv")
 
 
 def test_an_opt_out_is_ended_only_as_it_was_shown(page):
@@ -128,7 +131,7 @@ def test_an_opt_out_is_ended_only_as_it_was_shown(page):
 
 def test_an_export_is_reviewed_downloaded_and_discarded(page):
     page.goto("/export/1.9")
-    assert download(page, "Download").endswith(".zip")
+    assert download(page, "/export/{study}").endswith(".zip")
 
     def deidentify(tab):
         tab.goto("/export/1.9")
@@ -172,10 +175,8 @@ def test_an_export_is_reviewed_downloaded_and_discarded(page):
     expect(page.locator(".form-message")).to_have_text("Saved.")
     page.reload()
     expect(page.locator("[value=wendelin][name=tick]")).to_be_checked()
-    with page.expect_download():
-        page.locator("button[data-plain]").click()
-    with page.expect_download():
-        page.locator("form[data-plain] button").click()
+    assert download(page, "/export/review/{name}").endswith(".zip")
+    assert download(page, "/reviews/{name}/pseudonyms").endswith(".csv")
     walk(page, "/export/review/{name}", decision("[name=discard]"), second_tab=REFUSED, asks=True)
 
 

@@ -36,8 +36,10 @@ def form(path, button, **typed):
     return fill
 
 
-def click_twice(button):
-    button.evaluate("button => { button.click(); button.click(); }")
+def click_twice(route, button):
+    with button.page.expect_response(f"**{route}") as sent:
+        button.evaluate("button => { button.click(); button.click(); }")
+    assert sent.value.ok
 
 
 def be_refused(page, fill, words):
@@ -55,7 +57,7 @@ def test_a_user_changes_the_password_signs_out_and_in(clinics, open_page):
         be_refused(page, form("", "Change password", old=old, new=new, repeated=repeated), words)
         expect(page.locator("[name=new]")).to_have_value(new)
     # Not by `walk`: the answer replaces the cookie, so that a repeat with the old one is refused.
-    click_twice(form("", "Change password", old=PASSWORD, new=NEW, repeated=NEW)(page))
+    click_twice("/password", form("", "Change password", old=PASSWORD, new=NEW, repeated=NEW)(page))
     expect(page.locator(".confirmation")).to_contain_text("Your password is changed")
     for step in (page.reload, page.go_back, page.go_forward):
         assert step().ok
@@ -80,7 +82,7 @@ def test_a_wrong_code_keeps_its_form_and_a_double_click_signs_in(clinics, open_p
     form("/sign-in", "Sign in", name="staff", password=PASSWORD)(page).click()
     app = pyotp.TOTP(page.inner_text(".sign-in > code").replace(" ", ""))
     be_refused(page, form("", "Sign in", code="x"), "The code is wrong")
-    click_twice(form("", "Sign in", code=app.now())(page))
+    click_twice("/sign-in/code", form("", "Sign in", code=app.now())(page))
     page.wait_for_url("**/studies")
     for step in (page.reload, page.go_back, page.go_forward):
         assert step().ok
@@ -124,7 +126,7 @@ def test_each_step_of_the_setup_acts_once_and_keeps_its_text(setup):
         taken = f"127.0.0.1:{other.getsockname()[1]}"
         change_settings(setup.home.config, {"dicom.listen": (taken,)})
         be_refused(page, form("", "Start the node", repeated=PASSWORD), "port in use")
-        click_twice(form("", "Start the node", free_ports=True)(page))
+        click_twice("/setup", form("", "Start the node", free_ports=True)(page))
         expect(page.locator("progress")).to_be_visible()
     assert next_step(setup.home) is Step.DONE
 
