@@ -253,7 +253,8 @@ def _pack_address(address: str) -> bytes:
 def invite_in(text: str) -> str:
     """The invite within a command or a mail, or else the part of the text that is most like one."""
     letters = plain_key(text.replace(">", ""))  # a mail may wrap and quote its lines
-    runs: list[str] = re.findall(f"(?i:{PREFIX})(?=([{ALPHABET}]{{{LENGTH_CHARACTERS},}}))", letters)
+    after_prefix = f"(?i:{PREFIX})(?=([{ALPHABET}]{{{LENGTH_CHARACTERS},}}))"
+    runs: list[str] = re.findall(after_prefix, letters)
     for run in runs:
         invite = (PREFIX + run)[: _stated_length(run)]
         with suppress(BadInvite):
