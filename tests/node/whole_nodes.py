@@ -14,6 +14,7 @@ from meshpacs.archive.file_import.views import ImportSummary
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId
 from meshpacs.common.members import Role
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
@@ -79,8 +80,9 @@ class LocalNode:
     def found_mesh(self) -> FoundedMesh:
         return found(self.home, self.config, "Verbund")
 
-    async def join(self, invite: str) -> JoinedMesh:
-        return await join(self.home, invite, self.config)
+    async def join(self, invite: str, issuer: str = "") -> JoinedMesh:
+        """Only with an `issuer` may it have the name of a member."""
+        return await join(self.home, invite, replace(self.config, issuer=issuer))
 
     async def start(self) -> NodeService:
         self.closed = trio.Event()

@@ -501,7 +501,7 @@ async def test_the_sharing_member_decides_who_may_use_its_destinations(tmp_path:
             assert (await asked(nord), await asked(ost)) == (of_nord, of_ost), allowed
         # With two members called Ost, the name allows neither.
         namesake = nodes.new_node("OST")
-        await namesake.join(await nord.invite())
+        await namesake.join(await nord.invite(), issuer="FORMER")
         await namesake.start()
         await wait_for_sharers(namesake, "WARD", sued)
         config.config = replace(config.config, shared_for=("Ost",))

@@ -119,7 +119,7 @@ async def test_a_member_to_revoke_is_given_by_its_name_or_the_beginning_of_its_i
         await mesh.member("Sued", nord)
         duplicate = mesh.new_node("duplicate")
         duplicate.name = "SUED"
-        await duplicate.join(await nord.invite())
+        await duplicate.join(await nord.invite(), issuer="FORMER")
         await duplicate.start()
         await wait_for_state(nord, f"SUED ({short(duplicate.service.node)})", PeerState.LINKED)
         service = nord.service
