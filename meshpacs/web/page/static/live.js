@@ -93,15 +93,16 @@ async function refresh(part, state) {
   // These requests do not prolong the session of a user who has left.
   const background = { signal: AbortSignal.timeout(GIVE_UP_MS), headers: { "X-Background": "1" } };
   Object.assign(state, { askedMs: Date.now(), dueMs: Infinity });
-  let pauseMs = intervalMs(part);
+  let retryMs = Infinity;
   try {
     await (state.load ? state.load(background) : loadHtml(part, background));
     Object.assign(state, { shownMs: Date.now(), problem: "" });
   } catch (error) {
     state.problem = error instanceof Refusal ? error.message : pageText("silent");
-    if (!(error instanceof Refusal)) pauseMs = Math.min(pauseMs, RETRY_MS);
+    // A script's request may have reached other clinics, so it keeps its interval unless it has waited for long.
+    if (!(error instanceof Refusal) && (!state.load || background.signal.aborted)) retryMs = RETRY_MS;
   }
-  Object.assign(state, { askedMs: null, dueMs: Math.min(state.dueMs, Date.now() + pauseMs) });
+  Object.assign(state, { askedMs: null, dueMs: Math.min(state.dueMs, Date.now() + Math.min(intervalMs(part), retryMs)) });
 }
 
 /** Dim the parts that cannot refresh, and say why, with the age of the oldest. @param {HTMLElement[]} parts */

@@ -13,9 +13,13 @@ export function pageText(name, values = {}) {
 
 /** An error that the node has answered with. Any other error means that no answer has arrived. */
 export class Refusal extends Error {
-  /** @param {{what: string, mend: string, html?: string, box?: string, present?: Record<string, string | null>}} answer */
-  constructor({ what, mend, html, box, present }) {
+  /**
+   * @param {{what: string, mend: string, html?: string, box?: string, present?: Record<string, string | null>}} answer
+   * @param {number} [status] that of HTTP
+   */
+  constructor({ what, mend, html, box, present }, status) {
     super(`${what} ${mend}`.trim());
+    this.status = status;
     this.html = html;
     /** The name of the box with which the user can overrule this warning. */
     this.box = box;
@@ -32,5 +36,5 @@ export class Refusal extends Error {
 export async function ask(address, options = {}) {
   const response = await fetch(address, { ...options, headers: { Accept: "application/json", ...options.headers } });
   if (response.ok) return response;
-  throw new Refusal(await response.json()); // a proxy's error page is no JSON, and so no refusal
+  throw new Refusal(await response.json(), response.status); // a proxy's error page is no JSON, and so no refusal
 }
