@@ -71,6 +71,7 @@ def take_query(page: Page) -> None:
     page.set_viewport_size({"width": 1100, "height": 900})
     page.goto("/mesh")
     page.get_by_role("button", name="Query").click()
+    page.wait_for_url("**/result/*")
     take(page, "page-query", "#drawing", margin_px=2)
 
 

@@ -205,7 +205,7 @@ class User:
         after = {"after": value_after(last["pager"], 'name="after" value="')}
         following = value_after(page, 'id="pager" method="post" action="'), after
         return _Listed(
-            first.s * 1000, (first.s + rest.s) * 1000, last["rows"].count("<tr>"), following
+            first.s * 1000, (first.s + rest.s) * 1000, last["rows"].count("<tr id="), following
         )
 
 

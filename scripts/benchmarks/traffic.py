@@ -45,7 +45,7 @@ DAILY_GOAL = under(50)
 PAGE_POLL_S = 10
 STUDY_POLL_S = 15
 PANEL_POLL_S = 20
-"""The intervals of page.js, study_watch.js and report_panel.js."""
+"""The intervals of live.js, study_watch.js and report_panel.html."""
 
 START_S = 45
 """Time for the contacts that follow a start, which would otherwise count as a day's traffic."""
@@ -228,7 +228,7 @@ class _Activities:
 
         def refresh() -> str:
             rows: str = json.loads(self._read(address).splitlines()[-1])["rows"]
-            if (listed := rows.count("<tr>")) < studies:
+            if (listed := rows.count("<tr id=")) < studies:
                 raise Unmeasurable(f"The list {form} has {listed} studies instead of {studies}.")
             return rows
 

@@ -3,7 +3,9 @@
 The page's clock stands still, and each test moves it to the next refresh.
 """
 
+from functools import partial
 from itertools import count
+from urllib.parse import urlsplit
 
 import pytest
 from playwright.sync_api import expect
@@ -13,10 +15,20 @@ from meshpacs.web.page.studies.studies import REFRESH_S
 from meshpacs.web.users import change_user
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.stored_files import changed
+from tests.web.page.browser import PASSWORD
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(300)]
 
 NUMBERS = count(1)
+
+TICK_MS = 250
+"""That of `live.js`."""
+
+
+def stop_clock(page):
+    """From the next view on, time passes only when the test says so."""
+    page.clock.install(time=0)
+    page.clock.pause_at(3600)
 
 
 class OpenList:
@@ -42,8 +54,7 @@ class OpenList:
 
     def open(self, open_page):
         self.page = page = open_page(self.clinic, "/studies", role="staff")
-        page.clock.install(time=0)
-        page.clock.pause_at(3600)
+        stop_clock(page)
         page.get_by_role("searchbox").fill(self.patient)
         with page.expect_navigation():
             page.keyboard.press("Enter")
@@ -54,7 +65,7 @@ class OpenList:
     def refresh(self):
         """Let the time of one refresh pass, and wait for the answer to begin."""
         with self.page.expect_response("**/studies/found*"):
-            self.page.clock.run_for(REFRESH_S * 1000)
+            self.page.clock.run_for(REFRESH_S * 1000 + TICK_MS)
 
     def box(self, uid):
         return self.page.locator(f"[id='pick-{uid}']")
@@ -172,15 +183,51 @@ def test_the_row_under_the_pointer_stays_there_in_a_long_list(studies, open_page
     assert studies.ticked() == [ticked, aimed_at]
 
 
-def test_selected_text_delays_the_list_for_half_a_minute_at_most(studies, open_page):
-    studies.receive(1)
+def test_selected_text_and_the_focus_stay_while_the_list_refreshes(studies, open_page):
+    first = studies.receive(1)
     page = studies.open(open_page)
-    page.locator("#rows .patient").select_text()
+    studies.box(first).focus()
+    page.evaluate("getSelection().selectAllChildren(document.querySelector('#rows .what'))")
+    selected = page.evaluate("getSelection().toString()")
     new = studies.receive(2)
-    asked = []
-    page.on("request", lambda request: asked.append(request.url))
-    page.clock.run_for((30 - REFRESH_S) * 1000)
-    assert page.evaluate("getSelection().toString()")
     studies.refresh()
     expect(studies.box(new)).to_be_visible()
-    assert sum("/studies/found" in url for url in asked) == 1
+    expect(studies.box(first)).to_be_focused()
+    assert page.evaluate("getSelection().toString()") == selected != ""
+
+
+def test_a_forgotten_search_is_posted_once_and_never_widens(studies, open_page, tmp_path):
+    first, other = studies.receive(1), OpenList(studies.clinic, tmp_path).receive(1)
+    page = studies.open(partial(open_page, refusals=True))
+    forgotten = page.url
+    studies.box(first).check()
+    page.get_by_role("searchbox").fill("")  # typed, but not searched
+    page.context.clear_cookies()
+    page.request.post("/sign-in", form={"name": "staff", "password": PASSWORD})
+    posts = []
+    page.on("request", lambda sent: sent.method == "POST" and posts.append(urlsplit(sent.url).path))
+    for day in (2, 3):
+        new = studies.receive(day)
+        studies.refresh()
+        expect(studies.box(new)).to_be_visible()
+    expect(studies.box(other)).to_have_count(0)
+    assert (posts, studies.ticked()) == (["/studies"], [first])
+    page.get_by_text("Report needed?").click()
+    studies.mark()
+    expect(page.get_by_text("1 study was marked as needing no report.")).to_be_visible()
+    page.goto(forgotten)
+    expect(page.get_by_role("alert")).to_contain_text("This search has expired.")
+    expect(page.locator("#rows .patient")).to_have_count(0)
+
+
+@pytest.mark.release
+def test_a_list_that_cannot_refresh_says_so_and_keeps_its_interval(studies, open_page):
+    page = studies.open(open_page)
+    asked = []
+    page.route("**/found*", lambda route: (asked.append(route), route.fulfill(body="no JSON\n")))
+    studies.refresh()
+    page.wait_for_load_state("networkidle")
+    for _ in range(REFRESH_S - 2):
+        page.clock.run_for(1000)
+    expect(page.locator(".live-notice")).to_contain_text("This node does not answer. Shown as of")
+    assert len(asked) == 1

@@ -86,8 +86,19 @@ async def test_a_user_keeps_filters_but_no_patient(browser):
     await browser.sign_in()
     page = await send(browser, "/studies/filters", use="<i>Eyes")
     assert (listed(page), "&lt;i&gt;Eyes" in page) == ("1", True)
-    assert "Eyes" not in await send(browser, action(page, "filters"), remove="<i>Eyes")
+    page = await send(browser, action(page, "filters"), remove="<i>Eyes")
+    assert ("Eyes is removed." in page, page.count("Eyes")) == (True, 1)
     assert (await browser.post(action(page, "filters"), {"keep": " "})).status == 400
+
+
+async def test_a_forgotten_search_or_filter_is_an_error_and_lists_nothing(browser):
+    for path in ("/studies", "/studies/found"):
+        reply = await browser.get(f"{path}?search=gone")
+        assert (reply.status, listed(reply.body.decode())) == (410, "")
+    for name in ("page", "strangers", "filters", "emergency"):
+        reply = await browser.post(f"/studies/{name}?search=gone", {"back": "1", "keep": "Eyes"})
+        assert b"This search has expired." in reply.body
+    assert (await browser.post("/studies/filters", {"use": "gone"})).status == 400
 
 
 async def test_damaged_filters_do_not_hide_the_list(browser):

@@ -10,7 +10,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.members import Role
 from meshpacs.node.core.own_addresses import only_loopback, only_private
 from meshpacs.web.page.forms import choice, read_form
-from meshpacs.web.page.view_base import Views, get, post, redirect
+from meshpacs.web.page.view_base import Effect, Views, done, get, post
 from meshpacs.web.users import UserRole
 
 EXPIRY_S = {"day": 24 * 3600, "three_days": 3 * 24 * 3600, "week": 7 * 24 * 3600}
@@ -20,7 +20,7 @@ EXPIRY_S = {"day": 24 * 3600, "three_days": 3 * 24 * 3600, "week": 7 * 24 * 3600
 class MemberViews(Views):
     """Changes the mesh's members, which only a founder's node can do."""
 
-    @post("/mesh/invite", UserRole.ADMINISTRATOR)
+    @post("/mesh/invite", UserRole.ADMINISTRATOR, Effect.ADDS)
     async def invite(self, request: Request) -> Response:
         """Make an invite, and show it as text and as a QR code.
 
@@ -34,7 +34,7 @@ class MemberViews(Views):
         invite = membership.invite(role, expires_s, local=local)
         await membership.audit_invite(invite)
         picture = segno.make(invite.text, error="m", micro=False)
-        return self._writer.page(
+        return self._writer.secret_page(
             request,
             "invite.html",
             invite=invite,
@@ -55,9 +55,18 @@ class MemberViews(Views):
         """Revoke a member, or retire it first, so that its studies are copied."""
         form = await read_form(request)
         member = self._member(form.get("node") or request.query_params.get("node", ""))
+        departures = self._node.departures
         if "retire" in form:
-            await self._node.departures.retire(member, confirmed=True)
-            return redirect(request, f"/mesh/revoke?node={member}")
+            known = self._node.context.roster.members().get(
+                self._node.membership.find_member(member)
+            )
+            form.check(known is not None and not known.retired)
+            view = await departures.retire(member, confirmed=True)
+            return done(request, f"/mesh/revoke?node={member}", "members.retiring", name=view.name)
+        # Only the promise that nothing is lost is checked, so nothing delays another revocation.
+        if "loses_nothing" in form:
+            view = await departures.retire(member, confirmed=False)
+            form.check(view.complete and not view.only_there)
         revoked = await self._node.membership.revoke(member)
         return self._writer.page(request, "revoked.html", member=revoked)
 

@@ -20,7 +20,16 @@ from meshpacs.web.page.mesh.members import EXPIRY_S
 from meshpacs.web.page.mesh.mesh_drawing import Figure
 from meshpacs.web.page.mesh.mesh_summary import summary, with_health
 from meshpacs.web.page.mesh.query_drawing import draw_query, flood_of
-from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, caller_of, get, post, texts_of
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    Effect,
+    PageWriter,
+    Views,
+    caller_of,
+    get,
+    post,
+    texts_of,
+)
 from meshpacs.web.users import UserRole
 
 COUNT_S = 30.0
@@ -76,7 +85,7 @@ class MeshViews(Views):
         self._count = count
         self._counted_s = trio.current_time()
 
-    @post("/mesh/test")
+    @post("/mesh/test", effect=Effect.READS)
     async def test_query(self, request: Request) -> Response:
         """Send a query for no study, and show its path. With a TTL, no link is pruned."""
         asked = (await read_form(request)).get("ttl", str(MAX_TTL))
@@ -92,7 +101,7 @@ class MeshViews(Views):
             ttl=ttl, ttls=TTLS, **values,
         )  # fmt: skip
 
-    @post("/mesh/ping", UserRole.ADMINISTRATOR)
+    @post("/mesh/ping", UserRole.ADMINISTRATOR, Effect.READS)
     async def ping(self, request: Request) -> Response:
         """Check the path to one clinic, as `meshpacs ping` does."""
         view = await self._node.pinger.ping((await read_form(request)).get("node", ""))

@@ -1,5 +1,9 @@
 // The view "Studies": lists the studies of other clinics as they arrive.
 
+import { post, shownFields } from "./forms.js";
+import { loadWith, refreshSoon, update } from "./live.js";
+import { ask, pageText, Refusal } from "./node_requests.js";
+
 const search = document.getElementById("search");
 const table = document.querySelector(".studies table");
 const rows = document.getElementById("rows");
@@ -7,14 +11,15 @@ const state = document.getElementById("state");
 const marks = document.getElementById("marks");
 const pager = document.getElementById("pager");
 
-/** Selected text keeps the list from refreshing for this long at most. */
-const LONGEST_PAUSE_S = 30;
+/** The HTTP status for a search that the node no longer knows. */
+const FORGOTTEN = 410;
 
 /** A click this soon after a row has moved was aimed at the row that was there before. */
 const REACTION_MS = 700;
 
 search.querySelector(".filters").addEventListener("change", ({ target }) => {
   if (target.name === "period") search.since.value = search.until.value = "";
+  search.ariaBusy = null; // a newer choice replaces the one that is on its way
   search.requestSubmit();
 });
 
@@ -22,10 +27,10 @@ search.querySelector(".filters").addEventListener("change", ({ target }) => {
 
 const boxes = () => [...rows.querySelectorAll(".pick input")];
 
-/** Replace the rows. A tick stays with its study, and ends if that leaves the list. */
+/** Update the rows. A tick stays with its study, and ends if that leaves the list. */
 function showRows(html) {
   const picked = pickedStudies();
-  rows.innerHTML = html;
+  update(rows, html);
   for (const box of boxes()) box.checked = picked.includes(box.value);
   if (pickedStudies().length < picked.length) pickedGone.hidden = false;
   updateActions();
@@ -58,7 +63,6 @@ async function* events(response) {
     text = lines.pop();
     yield* lines.map(JSON.parse);
   }
-  if (text) yield JSON.parse(text); // a refusal
 }
 
 let shown = { seen: marks?.seen.value };
@@ -69,8 +73,8 @@ function show(event) {
   const near = rows.querySelector("tr:hover") ?? rows.querySelector("tr:focus-within");
   const uid = near?.querySelector(".pick input")?.value;
   const before = near?.getBoundingClientRect().top;
-  if (event.state !== shown.state) state.innerHTML = event.state;
-  if (event.pager !== shown.pager) pager.innerHTML = event.pager;
+  if (event.state !== shown.state) update(state, event.state);
+  if (event.pager !== shown.pager) update(pager, event.pager);
   if (event.rows !== shown.rows) showRows(event.rows);
   const after = uid && rowPlaces().get(uid);
   if (after !== undefined) scrollBy({ top: after - before, behavior: "instant" });
@@ -101,43 +105,33 @@ rows.addEventListener("click", (event) => {
   if (isByPointer && moved.studies.has(uid) && performance.now() - moved.at < REACTION_MS) event.preventDefault();
 });
 
-/** Ask all clinics. In the background only the final list is shown, and the session may end. */
-async function listOthers(inBackground = false) {
-  const headers = { Accept: "application/json", ...(inBackground && { "X-Background": "1" }) };
-  const response = await fetch(table.dataset.more, { headers });
+/** Post the search that the list shows, and put its new key into all addresses. Nothing else is sent again. */
+async function renewKey({ headers }) {
+  const fields = shownFields(search);
+  if ("strangers" in table.dataset) fields.set("strangers", "on");
+  const address = new URL((await post(search, search.action, fields, headers)).location, location);
+  const renewed = (old) => old.replace(/\?search=.*/, address.search);
+  table.dataset.more = renewed(table.dataset.more);
+  for (const form of document.querySelectorAll("form[action*='?search=']")) form.action = renewed(form.action);
+  history.replaceState(null, "", address);
+}
+
+/** Ask all clinics. Only the first time are their answers shown one by one. Later pages do not refresh. */
+loadWith(table, async (background) => {
+  const isFirstPage = "every" in table.dataset;
+  const response = await ask(table.dataset.more, background).catch(async (error) => {
+    if (error.status !== FORGOTTEN || !isFirstPage) throw error;
+    await renewKey(background);
+    return ask(table.dataset.more, background);
+  });
   for await (const event of events(response)) {
-    if (event.what) throw new Error(`${event.what} ${event.mend}`);
-    if (!inBackground) show(event);
+    if (event.what) throw new Refusal(event);
+    if ("atOnce" in table.dataset) show(event);
     else if (event.event === "found") showRefreshed(event);
   }
-}
-
-function showError(error) {
-  state.textContent = error.message;
-  shown.state = null;
-}
-
-let pausedS = 0;
-
-/** Keep the first page up to date. New rows would undo a selection of text, so that delays them. */
-async function refresh() {
-  const intervalS = Number(table.dataset.refreshS);
-  const text = getSelection();
-  pausedS += intervalS;
-  const canWait = !text.isCollapsed && text.containsNode(rows, true) && pausedS + intervalS <= LONGEST_PAUSE_S;
-  if (!document.hidden && !canWait) {
-    pausedS = 0;
-    await listOthers(true).catch(showError);
-  }
-  refreshLater();
-}
-
-function refreshLater() {
-  if (table.dataset.refreshS) setTimeout(refresh, table.dataset.refreshS * 1000);
-}
-
-if ("complete" in table.dataset) refreshLater();
-else listOthers().catch(showError).then(refreshLater);
+  delete table.dataset.atOnce;
+  table.toggleAttribute("data-live", isFirstPage);
+});
 
 // ---------------------------------------------------------------- selected studies
 
@@ -146,7 +140,8 @@ const transfers = document.getElementById("transfers");
 const actions = selection.querySelectorAll(":scope > :not(span)");
 const compare = selection.querySelector("[data-images]");
 const pickedGone = document.getElementById("picked-gone");
-let running = 0;
+/** The transfers that wait or run, so that a double click starts none twice. */
+const running = new Set();
 
 rows.addEventListener("change", () => {
   pickedGone.hidden = true;
@@ -211,13 +206,16 @@ function download(address) {
 
 /** Fetch or send the selected studies, one after the other. */
 async function transferAll({ action, machine, what }) {
-  const waiting = pickedStudies().map((uid) => [uid, transferLine(uid, what)]);
-  running += 1;
+  const keyOf = (uid) => `${uid} ${machine}`;
+  const waiting = pickedStudies().filter((uid) => !running.has(keyOf(uid))).map((uid) => [uid, transferLine(uid, what)]);
+  for (const [uid] of waiting) running.add(keyOf(uid));
   for (const [uid, line] of waiting) {
     await transfer(action, new URLSearchParams({ study: uid, machine: machine ?? "" }), line);
+    running.delete(keyOf(uid));
   }
-  running -= 1;
-  if (!machine) listOthers(true).catch(showError); // more studies are here
+  if (machine || !waiting.length) return;
+  table.toggleAttribute("data-live", true); // more studies are here
+  refreshSoon(table);
 }
 
 /** A line with the study's name, a bar and a button that stops the transfer. */
@@ -237,18 +235,17 @@ function transferLine(uid, what) {
 }
 
 async function transfer(action, body, line) {
-  const headers = { Accept: "application/json" };
   let last = {};
   try {
-    const options = { method: "POST", body, headers, signal: line.stop.signal };
-    for await (last of events(await fetch(action, options))) {
+    for await (last of events(await ask(action, { method: "POST", body, signal: line.stop.signal }))) {
+      if (last.what) throw new Refusal(last);
       if (last.total) Object.assign(line.bar, { max: last.total, value: last.done });
       line.words.textContent = last.words ?? "";
     }
   } catch (error) {
-    last = { words: line.stop.signal.aborted ? transfers.dataset.stopped : error.message };
+    last = { words: line.stop.signal.aborted ? transfers.dataset.stopped : error instanceof Refusal ? error.message : pageText("silent") };
   }
-  line.words.textContent = last.words ?? `${last.what} ${last.mend}`;
+  line.words.textContent = last.words ?? pageText("silent");
   line.words.className = last.event === "done" ? "good" : "bad";
   line.bar.remove();
   line.button.textContent = transfers.dataset.close;
@@ -256,5 +253,5 @@ async function transfer(action, body, line) {
 }
 
 addEventListener("beforeunload", (event) => {
-  if (running) event.preventDefault();
+  if (running.size) event.preventDefault();
 });

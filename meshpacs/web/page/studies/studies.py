@@ -15,7 +15,7 @@ from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.dicom.scp.study_sender import Destination, read_destinations
 from meshpacs.features.prefetch.kept_searches import can_be_kept
@@ -32,7 +32,7 @@ from meshpacs.query.order import COLUMNS, position_of
 from meshpacs.query.query import MemberAnswer, Position, Query, ReaderLimits, Status
 from meshpacs.typed.modalities import MODALITIES
 from meshpacs.web.admin_json import EventStream
-from meshpacs.web.page.forms import read_form
+from meshpacs.web.page.forms import invalid_form, read_form
 from meshpacs.web.page.studies.study_filters import (
     PERIODS,
     X_RAY,
@@ -45,10 +45,13 @@ from meshpacs.web.page.studies.study_filters import (
 from meshpacs.web.page.study_rows import study_row
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
+    Effect,
     Unsearched,
     Views,
     caller_of,
+    done,
     get,
+    json_error,
     post,
     redirect,
     session_of,
@@ -70,17 +73,11 @@ NEXT_PAGES = 5
 LAST_LIST = "last"
 """The name under which a session keeps its last search. `base.html` links to it."""
 
+FORGOTTEN = 410
+"""The HTTP status for a forgotten search, after which `studies.js` posts that search again."""
 
 MARKED_TOGETHER = 500
 """Studies that are marked with one commit."""
-
-
-class Marked(Frozen):
-    """The result of marking studies, which the list shows afterwards."""
-
-    mark: NeedMark
-    changed: int
-    unchanged: int
 
 
 class Studies(Views):
@@ -97,18 +94,32 @@ class Studies(Views):
         """Each user's last filters. Unlike the search text, they outlast the user's session."""
         return {}
 
-    def _search(self, request: Request, name: str = "") -> Search:
-        """The search with this name, or that the address names; else what is left of it."""
-        name = name or request.query_params.get("search", "")
-        last = self._last_filters.get(caller_of(request).name) if name == LAST_LIST else None
-        return _kept_search(request, name) or Search(filters=last or Filters())
+    def _last_search(self, request: Request) -> Search:
+        """The user's last search; after a new sign-in, what is left of it."""
+        filters = self._last_filters.get(caller_of(request).name, Filters())
+        return _kept_search(request, LAST_LIST) or Search(filters=filters)
 
-    @post("/studies")
+    def _note_last(self, request: Request, search: Search) -> None:
+        caller = caller_of(request)
+        if caller.session:
+            caller.session.keep(search, LAST_LIST)
+            self._last_filters[caller.name] = search.filters
+
+    def _addressed_search(self, request: Request) -> Search | None:
+        """The search that the address names, else all studies; None if it is forgotten."""
+        name = request.query_params.get("search", "")
+        if name == LAST_LIST:
+            return self._last_search(request)
+        return _kept_search(request, name) if name else Search()
+
+    @post("/studies", effect=Effect.READS)
     async def search(self, request: Request) -> Response:
-        """Remember the search, and show the studies."""
-        return _show(request, search_in(await read_form(request)))
+        """Remember the search, and show the studies. An open list only takes the new address."""
+        search = search_in(await read_form(request))
+        self._note_last(request, search)
+        return _show(request, search)
 
-    @post("/studies/page")
+    @post("/studies/page", effect=Effect.READS)
     async def turn_page(self, request: Request) -> Response:
         """Show the page `after` a position, or go `back` to the page with a given number."""
         search = _known_search(request)
@@ -118,14 +129,11 @@ class Studies(Views):
                 return _show(request, replace(search, pages=search.pages[: int(form["back"]) - 1]))
             after = msgspec.json.decode(form.get("after", ""), type=Position)
         except (ValueError, msgspec.DecodeError) as error:
-            raise LocalFault(
-                "The submitted form is incomplete or invalid.",
-                "Reload the page, and send it from there.",
-            ) from error
+            raise invalid_form() from error
         key, uid = (text[:MAX_VALUE_CHARACTERS] for text in after)
         return _show(request, replace(search, pages=(*search.pages, (key, uid))))
 
-    @post("/studies/strangers")
+    @post("/studies/strangers", effect=Effect.READS)
     async def switch_to_strangers(self, request: Request) -> Response:
         """List the strangers who have the Patient ID of a search, or `back` its patient again."""
         lists_strangers = "back" not in await read_form(request)
@@ -136,16 +144,20 @@ class Studies(Views):
     async def use_filters(self, request: Request) -> Response:
         """`keep` the filters of the search under a name, or `use` or `remove` saved filters."""
         form = await read_form(request)
+        saved = await self._kept_filters(request)
         if "use" in form:
-            filters = (await self._kept_filters(request)).get(form["use"], Filters())
-            return _show(request, Search(filters=filters))
+            if form["use"] not in saved:
+                raise LocalFault("This filter has been removed.", "Choose another one.")
+            return _show(request, Search(filters=saved[form["use"]]))
         search = _known_search(request)
+        if "keep" in form:
+            name, filters, result = form["keep"], search.filters, "studies.filter_kept"
+        else:
+            name, filters, result = form.get("remove", ""), None, "studies.filter_removed"
+            form.check(saved.get(name))
         file = self._node.context.home.filters_file
-        change = (
-            (form["keep"], search.filters) if "keep" in form else (form.get("remove", ""), None)
-        )
-        await trio.to_thread.run_sync(keep_filters, file, caller_of(request).name, *change)
-        return _show(request, search)
+        await trio.to_thread.run_sync(keep_filters, file, caller_of(request).name, name, filters)
+        return done(request, _path(request, search), result, name=name)
 
     @post("/studies/marks", UserRole.STAFF)
     async def mark(self, request: Request) -> Response:
@@ -157,19 +169,18 @@ class Studies(Views):
             mark = NeedMark(form.get("mark", ""))
             seen = int(form.get("seen", "")[:18])
         except ValueError as error:
-            raise LocalFault(
-                "The submitted form is incomplete or invalid.",
-                "Reload the page, and send it from there.",
-            ) from error
+            raise invalid_form() from error
         picked = set(map(check_uid, form.getlist("study")))
         uids = sorted(await self._own_studies(search) if "all" in form else picked)
         changed = 0
         for at in range(0, len(uids), MARKED_TOGETHER):
             some = uids[at : at + MARKED_TOGETHER]
             changed += await self._node.reports.needs.mark(some, mark, seen)
-        keep = session_of(caller_of(request)).keep
-        marked = Marked(mark, changed, len(uids) - changed)
-        return redirect(request, f"/studies?search={keep(search)}&marked={keep(marked)}")
+        path, result = _path(request, search), f"studies.marked_{mark}"
+        if skipped := len(uids) - changed:
+            marked = texts_of(request)(result, n=changed)
+            return done(request, path, "studies.not_marked", marked=marked, n=skipped)
+        return done(request, path, result, n=changed)
 
     async def _prepared(self, search: Search, states: ReportStates, *, ours: bool) -> IdSearch:
         listed = Listed.STRANGERS if search.lists_strangers else Listed.PATIENT
@@ -190,7 +201,7 @@ class Studies(Views):
             order = replace(order, after=found.next)
         return uids - states.unlisted_drafts
 
-    @post("/studies/emergency")
+    @post("/studies/emergency", effect=Effect.ADDS)
     async def open_restricted(self, request: Request) -> Response:
         """Open restricted studies of the patient who was searched, and list them."""
         search = _known_search(request)
@@ -207,19 +218,22 @@ class Studies(Views):
                 "No restricted study was opened, and there is no answer from {clinics}.",
                 "Try again, or telephone the clinic.",
             ).format(clinics=", ".join(opened.silent))
-        return _show(request, search)
+        result = "studies.emergency_opened" if opened.studies else "studies.emergency_none"
+        return done(request, _path(request, search), result, n=opened.studies)
 
-    @post("/studies/kept")
+    @post("/studies/kept", effect=Effect.ADDS)
     async def keep_search(self, request: Request) -> Response:
         """Have the node fetch the studies of a search when they can be reached."""
         kept = await self._node.kept_searches.keep((await read_form(request)).get("text", ""))
-        return _show(request, Search(kept.text))
+        return done(request, _path(request, Search(kept.text)), "kept.kept")
 
     @post("/studies/kept/remove")
     async def remove_search(self, request: Request) -> Response:
-        search = (await read_form(request)).get("search", "")
-        await self._node.kept_searches.remove(search, caller_of(request).name)
-        return redirect(request, "/studies")
+        form = await read_form(request)
+        search, user = form.get("search", ""), caller_of(request).name
+        form.check(any(view.id == search for view in self._node.kept_searches.views(user)))
+        await self._node.kept_searches.remove(search, user)
+        return done(request, "/studies", "kept.removed")
 
     @get("/studies/kept")
     async def kept_searches(self, request: Request) -> Response:
@@ -230,28 +244,28 @@ class Studies(Views):
     @get("/studies")
     async def show(self, request: Request) -> Response:
         """The search field, and the studies of this clinic. The others follow by `found`."""
-        search = self._search(request)
+        addressed = self._addressed_search(request)
+        search = addressed or Search()
         node = self._node
         caller = caller_of(request)
         found = FoundStudies(())
-        fault = search.fault
+        fault = search.fault if addressed else _expired()
         _, seen = node.context.archive.transactions
         user = self._user(request)
-        marked = caller.session and caller.session.kept(request.query_params.get("marked", ""))
         states = await ReportStates.read(node, node.reports, search.filters.report)
         strangers = 0
         if fault is None:
             typed = await self._prepared(search, states, ours=search.filters.ours)
             found = await search_own_archive(node.finder, typed, search.order)
             strangers = len(typed.strangers)
-        if caller.session:
-            caller.session.keep(search, LAST_LIST)
-            self._last_filters[caller.name] = search.filters
+        if addressed:
+            self._note_last(request, search)
         usual = sorted(await node.finder.modalities() | self._listed_modalities)
         others = {*MODALITIES, search.filters.modality} - {*usual, X_RAY, ""}
         return self._writer.page(
             request,
             "studies.html",
+            status=200 if addressed else FORGOTTEN,
             periods=("any", *reversed(PERIODS)),
             modalities=([X_RAY, *usual], sorted(others)),
             columns=COLUMNS,
@@ -259,7 +273,6 @@ class Studies(Views):
             drafts=len(states.unlisted_drafts),
             seen=seen,
             marks=list(NeedMark) if user and user.may_report else [],
-            marked=marked if isinstance(marked, Marked) else None,
             unsearched=unsearched_in(request),
             kept_filters=await self._kept_filters(request),
             kept_searches=node.kept_searches.views(caller.name),
@@ -278,7 +291,9 @@ class Studies(Views):
     @get("/studies/found")
     async def found(self, request: Request) -> ASGIApp:
         """Stream the current page of the list. Each event has the whole page, as HTML."""
-        search = _kept_search(request) or Search()
+        search = self._addressed_search(request)
+        if search is None:
+            return json_error(request, _expired(), FORGOTTEN)
         kept = request.query_params.get("search", "")
         finder = self._node.finder
 
@@ -318,7 +333,7 @@ class Studies(Views):
         """
         study = check_uid(request.path_params["study"])
         node = self._node
-        search = self._search(request, LAST_LIST)
+        search = self._last_search(request)
         unread = replace(search, filters=replace(search.filters, report=ReportState.UNREAD))
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
         here = (await node.finder.find_quickly(query, local_only=True)).matches
@@ -428,22 +443,31 @@ class Studies(Views):
         }
 
 
+def _path(request: Request, search: Search) -> str:
+    return f"/studies?search={session_of(caller_of(request)).keep(search)}"
+
+
 def _show(request: Request, search: Search) -> Response:
-    return redirect(request, f"/studies?search={session_of(caller_of(request)).keep(search)}")
+    return redirect(request, _path(request, search))
 
 
-def _kept_search(request: Request, name: str = "") -> Search | None:
-    """The search with this name, or that the address names; None if it is forgotten."""
+def _kept_search(request: Request, name: str) -> Search | None:
+    """The search with this name; None if it is forgotten."""
     session = caller_of(request).session
-    kept = session.kept(name or request.query_params.get("search", "")) if session else None
+    kept = session.kept(name) if session else None
     return kept if isinstance(kept, Search) else None
 
 
 def _known_search(request: Request) -> Search:
-    search = _kept_search(request)
+    """The search that a form's address names."""
+    search = _kept_search(request, request.query_params.get("search", ""))
     if search is None:
-        raise LocalFault("This search has expired.", "Search for the patient again.")
+        raise _expired()
     return search
+
+
+def _expired() -> LocalFault:
+    return LocalFault("This search has expired.", "Search for the patient again.")
 
 
 def _reason(texts: Texts, answer: MemberAnswer, names: Mapping[NodeId, str]) -> str:

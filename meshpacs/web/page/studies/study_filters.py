@@ -154,7 +154,7 @@ def search_in(form: Mapping[str, str]) -> Search:
     named = " ".join(form.get(part, "").strip() for part in ("family", "given", "born"))
     search = Search(form.get("text", "") or named.strip(), filters)
     search.read()
-    return replace(search, all_text="all_text" in form)
+    return replace(search, all_text="all_text" in form, lists_strangers="strangers" in form)
 
 
 def filters_in(pairs: Iterable[str]) -> Filters:

@@ -12,14 +12,14 @@ from meshpacs.node.core.routes import SendEvents
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.forms import read_form
-from meshpacs.web.page.view_base import Views, post, texts_of
+from meshpacs.web.page.view_base import Effect, Views, post, texts_of
 from meshpacs.web.users import UserRole
 
 
 class Transfers(Views):
     """Moves studies, and reports the progress. Leaving the page ends a transfer."""
 
-    @post("/studies/fetch", UserRole.STAFF)
+    @post("/studies/fetch", UserRole.STAFF, Effect.ADDS)
     async def fetch(self, request: Request) -> ASGIApp:
         """Copy a study into this clinic's archive."""
         study_uid = _study_uid(await read_form(request))
@@ -47,7 +47,7 @@ class Transfers(Views):
 
         return EventStream(work)
 
-    @post("/studies/send", UserRole.STAFF)
+    @post("/studies/send", UserRole.STAFF, Effect.ADDS)
     async def send(self, request: Request) -> ASGIApp:
         """Send a study to an AE."""
         form = await read_form(request)

@@ -47,6 +47,7 @@ from meshpacs.web.page.study_rows import (
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     HEADERS,
+    Effect,
     PageWriter,
     Views,
     get,
@@ -128,7 +129,7 @@ class Images(Views):
             unsearched=unsearched_in(request),
         )
 
-    @post("/images/{study}/prepare")
+    @post("/images/{study}/prepare", effect=Effect.READS)
     async def prepare(self, request: Request) -> Response:
         """Start listing a study as soon as the user presses the mouse button on a link to it."""
         study = check_uid(request.path_params["study"])

@@ -26,7 +26,7 @@ from meshpacs.node.outgoing.gate import LocalUser, Recipient, noted_as
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.query import Query
 from meshpacs.web.admin_authentication import read_body
-from meshpacs.web.page.view_base import HEADERS, Views, caller_of, get, post, read_own_json
+from meshpacs.web.page.view_base import HEADERS, Effect, Views, caller_of, get, post, read_own_json
 from meshpacs.web.page.viewer.images import check_uid
 from meshpacs.web.page.viewer.presentation_states import MANUFACTURER, Author
 from meshpacs.web.page.viewer.stored_annotations import read_marks, store_states
@@ -53,13 +53,13 @@ class ViewerTools(Views):
     async def names(self, request: Request) -> Response:
         return await attribute_names(request)
 
-    @post("/images/{study}/picture/{use}", UserRole.STAFF)
+    @post("/images/{study}/picture/{use}", UserRole.STAFF, Effect.ADDS)
     async def note(self, request: Request) -> Response:
         return await note_picture(
             self._node, LocalUser(), request.path_params["study"], request.path_params["use"]
         )
 
-    @post("/images/{study}/marks", UserRole.STAFF)
+    @post("/images/{study}/marks", UserRole.STAFF, Effect.ADDS)
     async def save_measurements(self, request: Request) -> Response:
         """Store measurements in a series of their own. This clinic owns it like an attachment."""
         node = self._node
@@ -91,7 +91,7 @@ class ViewerTools(Views):
         found = await self._node.reports.measurements.of(study_uid, name)
         return JSONResponse(msgspec.to_builtins(found), headers=HEADERS)
 
-    @post("/images/{study}/measurements", UserRole.STAFF)
+    @post("/images/{study}/measurements", UserRole.STAFF, Effect.ADDS)
     async def keep_measurements(self, request: Request) -> Response:
         study_uid = check_uid(request.path_params["study"])
         body = await read_own_json(request, MeasurementsBody)

@@ -1,5 +1,7 @@
 /** The viewer on the page: loads a study and its priors from the node, and follows their changes. */
 
+import { loadWith } from "../live.js";
+import { ask, Refusal } from "../node_requests.js";
 import { opened, source } from "./first_image.js";
 import { patientOf, patientsIn, sum } from "./labels.js";
 import { lines } from "./lines.js";
@@ -22,12 +24,12 @@ const measurementList = firstPicture.then(async () => new (await import("./measu
 async function load(study, response, { isAgain = false, isWithdrawn = false } = {}) {
   if (!response.ok) {
     const { what, mend } = await response.json().catch(() => ({}));
-    throw new Error(what ? `${what} ${mend}` : `${texts.failed} (HTTP ${response.status})`);
+    throw new Refusal(what ? { what, mend } : { what: texts.failed, mend: `(HTTP ${response.status})` });
   }
   let newest = null;
   for await (const line of lines(response.body)) {
     const event = JSON.parse(line);
-    if (event.event === "error") throw new Error(`${event.what} ${event.mend}`);
+    if (event.event === "error") throw new Refusal(event);
     if (event.owners) study.setOwners(event.owners);
     if (event.event === "owners") continue;
     if (event.event === "marks") study.setStates(event);
@@ -108,8 +110,8 @@ export async function follow(study, query = "") {
     .catch((error) => study.fail(error.message));
   if (!("revision" in view.dataset)) return;
   let known = { count: study.contents?.count ?? 0, patient: patientOf(study.contents) };
-  const check = async () => {
-    const now = await (await request(fetch, addressOf(study, "count"), JSON_TYPE, null, BACKGROUND)).json();
+  const check = async (background) => {
+    const now = await (await ask(addressOf(study, "count"), background)).json();
     const hasChanged = await update(study, now, known);
     known = now;
     showUnread(study, now);
@@ -121,8 +123,18 @@ export async function follow(study, query = "") {
   };
   await firstPicture;
   measurementList.then((list) => list.follow(study));
-  const { watch } = await import("./study_watch.js");
-  watch(check, () => viewer.studies.includes(study));
+  const { nextPauseS, QUICK_S } = await import("./study_watch.js");
+  const part = view.appendChild(Object.assign(document.createElement("span"), { hidden: true }));
+  Object.assign(part.dataset, { live: "", every: QUICK_S });
+  loadWith(part, async (background) => {
+    if (!viewer.studies.includes(study)) return part.remove();
+    let hasChanged = false;
+    try {
+      hasChanged = await check(background);
+    } finally {
+      part.dataset.every = nextPauseS(part.dataset.every, hasChanged);
+    }
+  });
 }
 
 for (const button of view.querySelectorAll("[data-opens]")) {

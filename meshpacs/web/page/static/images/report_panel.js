@@ -1,15 +1,15 @@
 /** The panel beside the viewer: a study's reports, and the editor that saves a draft as it is typed. */
 
+import { loadWith, refreshSoon, update } from "../live.js";
+import { ask, pageText } from "../node_requests.js";
 import { drawingOf } from "./annotations.js";
 import { patientOf, patientsIn, sum } from "./labels.js";
 import { marksOf, token } from "./measurements.js";
 import { PriorReports } from "./prior_reports.js";
 import { loadStyle, showKeyImages } from "./report.js";
-import { request } from "./source.js";
 
 const SAVE_MS = 500;
 const RETRY_MS = 3000;
-const REFRESH_MS = 20_000;
 const KEEPALIVE_CHARACTERS = 20_000; // a request of up to 64 KiB outlives its tab
 
 const part = (name) => document.getElementById(`report-${name}`);
@@ -33,6 +33,7 @@ export class ReportPanel {
   #turn = Promise.resolve();
   #timer = null;
   #loads = 0;
+  #isOpening = false; // until the first answer after it was opened
 
   constructor(viewer, reloadStudy, measurementList) {
     [this.#viewer, this.#reloadStudy, this.#measurementList] = [viewer, reloadStudy, measurementList];
@@ -53,9 +54,10 @@ export class ReportPanel {
     document.addEventListener("visibilitychange", () => (document.hidden ? this.#save() : this.#refresh()));
     viewer.view.addEventListener("study-changed", ({ detail: former }) => {
       if (former === this.#draft.seen_patient) this.#draft.seen_patient = ""; // the viewer has said so
-      part("list").replaceChildren();
+      const { contents } = viewer.studies[0];
+      part("list").replaceChildren(contents ? element("p", { className: "quiet", textContent: pageText("loading") }) : "");
       if (this.#state) this.#state.html = "";
-      if (viewer.studies[0].contents) return this.#refresh();
+      if (contents) return this.#refresh();
       part("saved").textContent = "";
       this.#say(viewer.studies[0].problem);
     });
@@ -64,16 +66,16 @@ export class ReportPanel {
       this.#save();
       event.preventDefault();
     });
-    setInterval(() => document.hidden || this.#refresh(), REFRESH_MS);
+    loadWith(part("list"), (background) => this.#load(background));
   }
 
   async toggle() {
     await loadStyle();
     const isOpen = !part("panel").toggleAttribute("hidden");
     part("toggle").ariaPressed = isOpen;
-    if (!isOpen) return;
-    await this.#load().catch((error) => this.#say(error));
-    if (!this.#state?.is_reported) part("text").focus();
+    part("list").toggleAttribute("data-live", isOpen);
+    this.#isOpening = isOpen;
+    this.#refresh();
   }
 
   get #isSaved() {
@@ -81,13 +83,12 @@ export class ReportPanel {
   }
 
   #say(error) {
-    const text = error instanceof TypeError ? this.#texts.offline : (error?.message ?? error);
+    const text = error instanceof TypeError || error instanceof SyntaxError ? this.#texts.offline : (error?.message ?? error);
     part("problem").replaceChildren(...(text ? [notice(text)] : []));
   }
 
-  async #ask(path, options, headers) {
-    const send = (address, usual) => fetch(address, { ...usual, ...options });
-    return (await request(send, part("panel").dataset.address + path, "application/json", null, headers)).json();
+  async #ask(path, options) {
+    return (await ask(part("panel").dataset.address + path, options)).json();
   }
 
   #post(path, more) {
@@ -103,16 +104,16 @@ export class ReportPanel {
   // ------------------------------------------------------------ showing
 
   #refresh() {
-    if (!part("panel").hidden) this.#load({ "X-Background": "1" }).catch(() => {});
+    refreshSoon(part("list"));
   }
 
-  async #load(headers) {
+  async #load(background) {
     this.#priorReports.refresh();
     const turn = ++this.#loads;
-    const state = await this.#ask("", {}, headers);
+    const state = await this.#ask("", background);
     if (turn !== this.#loads) return;
     if (state.html !== this.#state?.html) {
-      part("list").innerHTML = state.html;
+      update(part("list"), state.html);
       showKeyImages(part("list"), this.#viewer.studies[0].uid, this.#viewer.frames, (...image) => this.#showImage(this.#viewer.studies[0], ...image));
     }
     if (!this.#state) this.#edit(state.drafts.at(-1) ?? this.#draft);
@@ -120,7 +121,11 @@ export class ReportPanel {
     part("editor").hidden = !state.signer && this.#isSaved;
     part("no-right").hidden = Boolean(state.signer);
     part("label").textContent = state.is_reported ? this.#texts.addendum : this.#texts.report;
+    if (this.#isOpening && !state.is_reported) part("text").focus();
+    this.#isOpening = false;
     const others = state.drafts.filter(({ id }) => id !== this.#draft.id);
+    if (part("others").dataset.shown === JSON.stringify(others)) return;
+    part("others").dataset.shown = JSON.stringify(others);
     part("others").replaceChildren(...others.flatMap((draft) => [
       notice(this.#texts.other_draft),
       element("p", { className: "report-words", textContent: draft.text, tabIndex: 0 }),

@@ -1,18 +1,14 @@
-/** Notices that an open study has changed: by images that arrive late, or by a decision. */
+/** Says how often an open study is checked for changes: images that arrive late, or a decision. */
 
-const QUICK_MS = 3000; // after opening, and after each change
-const SLOW_MS = 15_000;
+export const QUICK_S = 3; // after opening, and after each change
+const SLOW_S = 15;
 
-/**
- * Call `check` again and again, as long as `isOpen`. It returns whether something has changed. A
- * hidden page asks nothing.
- */
-export async function watch(check, isOpen = () => true) {
-  let pause = QUICK_MS;
-  while (isOpen()) {
-    await new Promise((resolve) => setTimeout(resolve, pause));
-    if (document.hidden || !isOpen()) continue;
-    const hasChanged = await check().catch(() => false); // the next turn tries again
-    pause = hasChanged ? QUICK_MS : Math.min(1.3 * pause, SLOW_MS);
+export const nextPauseS = (pauseS, hasChanged) => (hasChanged ? QUICK_S : Math.min(1.3 * pauseS, SLOW_S));
+
+/** Call `check`, which returns whether something has changed, again and again. For the page of a link, which has no live parts. */
+export async function watch(check) {
+  for (let pauseS = QUICK_S; ; ) {
+    await new Promise((resolve) => setTimeout(resolve, 1000 * pauseS));
+    if (!document.hidden) pauseS = nextPauseS(pauseS, await check().catch(() => false)); // the next turn tries again
   }
 }
