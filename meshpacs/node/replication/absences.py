@@ -304,8 +304,8 @@ class Absences(Component):
             studies = phrase("{name}'s studies", name=name)
         elif percent == 1:
             studies = phrase("A few of {name}'s studies", name=name)
-        else:
-            studies = phrase("About {n} % of {name}'s studies", n=percent, name=name)
+        else:  # a bound: the statement lacks copies that were made since, and cached studies
+            studies = phrase("Up to {n} % of {name}'s studies", n=percent, name=name)
         if not until_s:
             return phrase("{studies} are out of reach.", studies=studies)
         time = self._time(until_s)
