@@ -139,7 +139,7 @@ const picture = (normal, positions, index, place) => {
 test("stacks in one frame of reference show the same place, also in the opposite order", () => {
   const one = picture([0, 0, 1], [0, 5, 10, 15], 2, "1.2");
   const other = picture([0, 0, -1], [-20, -15, -10, -5, 0], 0, "1.2");
-  const links = new ScrollLinks();
+  const links = new ScrollLinks([one, other]);
   assert.equal(indexAt(other, links.positionIn(other, one)), 2);
   assert.equal(links.positionIn(picture([0, 0, 1], [0], 0, "1.3"), one), null);
   assert.equal(links.positionIn(picture([1, 0, 0], [0], 0, "1.2"), one), null);
@@ -150,13 +150,13 @@ test("stacks in one frame of reference show the same place, also in the opposite
 
 test("a user links other stacks as they stand", () => {
   const all = ["1.2", "1.2", "1.3"].map((place, i) => picture([0, 0, 1], [0, 5, 10, 15], i, place));
-  const links = new ScrollLinks();
+  const links = new ScrollLinks(all);
   assert.equal(links.state(all), "mixed");
   links.toggle(all);
   all[0].frame = all[0].stack[1];
   assert.deepEqual([links.state(all), links.positionIn(all[2], all[0])], [true, 15]);
   assert.equal(links.positionIn(all[0], all[2]), 0);
-  links.forget(all[2]);
+  all[2].series.uid = "1.4";
   assert.equal(links.positionIn(all[2], all[0]), null);
 });
 

@@ -209,6 +209,33 @@ def test_opening_a_prior_keeps_slice_and_window_and_warns_of_another_patient(sho
     expect(part(page, "place")).to_have_text(["Image 9 of 9"])
 
 
+@pytest.mark.release
+def test_sync_scroll_outlasts_a_reload(show, tmp_path):
+    study = Study(tmp_path)
+    prior = Study(tmp_path, study.patient, StudyDate="20200101")
+    for each in (study, prior):
+        each.stack("CT", range(9))
+    page = show(study)
+    page.get_by_role("link", name="2020-01-01").click()
+    expect(part(page, "place")).to_have_text(["Image 5 of 9"] * 2)
+    page.get_by_label("Picture 2").press("ArrowDown")
+    page.get_by_role("button", name="Sync scroll", pressed=False).click()
+    page.reload()
+    page.get_by_role("button", name="Sync scroll", pressed=True).wait_for()
+    page.get_by_label("Picture 1").press("Home")
+    expect(part(page, "place")).to_have_text(["Image 1 of 9", "Image 2 of 9"])
+
+
+@pytest.mark.release
+def test_a_thumbnail_has_the_shape_of_its_pixels(show, tmp_path):
+    study = Study(tmp_path)
+    study.add("DX", PixelSpacing=[1, 2], **pixels(200))
+    thumbnail = series(show(study)).locator("canvas")
+    expect(thumbnail).to_have_attribute("width", "176")
+    is_drawn = "(canvas, y) => canvas.getContext('2d').getImageData(2, y, 1, 1).data[3] > 0"
+    assert [thumbnail.evaluate(is_drawn, y) for y in (40, 48)] == [False, True]
+
+
 def test_only_an_earlier_study_of_the_same_patient_has_the_badge_prior(show, tmp_path):
     study = Study(tmp_path)
     prior = Study(tmp_path, study.patient, StudyDate="20200101")

@@ -16,16 +16,24 @@ export function indexAt({ stack, frame }, wanted) {
 }
 
 export class ScrollLinks {
-  #isOff = false;
-  #anchors = new Map(); // by picture: the position that a user has matched with those of the others
+  /** What a user has chosen, as JSON. `anchors`: by pane and stack, the position that was matched with those of the others. */
+  chosen = { isOff: false, anchors: {} };
+  #panes;
+
+  constructor(panes) {
+    this.#panes = panes;
+  }
+
+  #keyOf(picture) {
+    return String([this.#panes.indexOf(picture), picture.series.uid, picture.series.normal]);
+  }
 
   /** The position in `other` of the place that `moved` shows; null if they are not linked. */
   positionIn(other, moved) {
-    if (this.#isOff || !canLink(moved, other)) return null;
+    if (this.chosen.isOff || !canLink(moved, other)) return null;
     const sign = Math.sign(dot(moved.series.normal, other.series.normal));
-    if (this.#anchors.has(moved) && this.#anchors.has(other)) {
-      return this.#anchors.get(other) + sign * (moved.frame.position - this.#anchors.get(moved));
-    }
+    const [from, to] = [moved, other].map((picture) => this.chosen.anchors[this.#keyOf(picture)]);
+    if (from !== undefined && to !== undefined) return to + sign * (moved.frame.position - from);
     // One stack is in two panes to show two of its slices.
     const place = moved.series !== other.series && moved.series.frame_of_reference;
     return place && place === other.series.frame_of_reference ? sign * moved.frame.position : null;
@@ -40,12 +48,7 @@ export class ScrollLinks {
 
   /** Link all pictures as they stand, or none. */
   toggle(pictures) {
-    this.#isOff = this.state(pictures) === true;
-    this.#anchors = new Map(pictures.filter(hasSlices).map((picture) => [picture, picture.frame.position]));
-  }
-
-  /** A picture shows another series now. */
-  forget(picture) {
-    this.#anchors.delete(picture);
+    const anchors = pictures.filter(hasSlices).map((picture) => [this.#keyOf(picture), picture.frame.position]);
+    this.chosen = { isOff: this.state(pictures) === true, anchors: Object.fromEntries(anchors) };
   }
 }

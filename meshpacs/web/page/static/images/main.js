@@ -12,6 +12,11 @@ const view = document.querySelector(".images");
 export const viewer = new Viewer(view, source);
 const { texts } = viewer;
 
+// "Sync scroll" outlasts a reload.
+const [linkedPath, links] = JSON.parse(sessionStorage.getItem("sync-scroll")) ?? [];
+if (linkedPath === location.pathname) viewer.links.chosen = links;
+addEventListener("pagehide", () => sessionStorage.setItem("sync-scroll", JSON.stringify([location.pathname, viewer.links.chosen])));
+
 export const firstPicture = new Promise((resolve) => (viewer.onFirstPicture = resolve));
 
 const JSON_TYPE = "application/json";

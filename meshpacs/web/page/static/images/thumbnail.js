@@ -1,6 +1,6 @@
 /** The button of a series: its middle image, its name and the number of images. */
 
-import { sideAndView } from "./attributes.js";
+import { sideAndView, spacing } from "./attributes.js";
 import { defaultWindow, render } from "./drawing.js";
 
 const SIZE = 176;
@@ -74,8 +74,9 @@ export class Thumbnail {
     const { rows, columns, inverted } = loaded.format;
     const whole = render(loaded, { window: defaultWindow(loaded), inverted }, new OffscreenCanvas(1, 1));
     this.#picture.width = this.#picture.height = SIZE;
-    const scale = Math.min(SIZE / columns, SIZE / rows);
-    const [width, height] = [columns * scale, rows * scale];
+    const [vertical, horizontal] = spacing(loaded.document);
+    const scale = SIZE / Math.max(columns * horizontal, rows * vertical);
+    const [width, height] = [columns * horizontal * scale, rows * vertical * scale];
     const context = this.#picture.getContext("2d");
     context.imageSmoothingQuality = "high";
     context.drawImage(whole, (SIZE - width) / 2, (SIZE - height) / 2, width, height);

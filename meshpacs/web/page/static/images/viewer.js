@@ -20,7 +20,7 @@ export class Viewer {
   /** The UIDs of the studies that the node takes for the opened study's patient's. */
   samePatient = new Set();
   hasFirstPicture = false;
-  links = new ScrollLinks();
+  links = new ScrollLinks(this.panes);
   areWindowsLinked = false;
   measured = new Measured();
 
@@ -148,7 +148,6 @@ export class Viewer {
     picture.isUsed = isUsed;
     if (series !== picture.series || index === undefined) {
       this.#quietly(() => picture.open(series, index));
-      this.links.forget(picture);
       const leader = this.pictures.find((each) => this.links.positionIn(picture, each) !== null);
       if (leader && index === undefined) this.#follow(leader, [picture]);
       const [lit] = this.#linkedWindows(picture);
