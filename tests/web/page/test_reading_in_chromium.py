@@ -249,7 +249,8 @@ def test_the_images_get_the_screen(clinics, doctor, tmp_path, locale):
     study.stack("CT", range(3))
     clinics[0].import_files(tmp_path)
     page = doctor("/studies")
-    page.locator(f"footer [value={locale}]").click()
+    with page.expect_navigation():
+        page.locator(f"footer [value={locale}]").click()
     page.goto(f"/images/{study.uid}")
     page.locator(".timeline [data-uid]").wait_for()
     page.locator("button[data-panes='2']").click()
