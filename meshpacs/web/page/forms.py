@@ -18,6 +18,7 @@ from starlette.datastructures import ImmutableMultiDict
 from starlette.requests import Request
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.phrases import phrase
 from meshpacs.typed.days import read_day
 from meshpacs.web.admin_authentication import read_body
 
@@ -59,8 +60,12 @@ class Doubt(LocalFault):
 class Form(ImmutableMultiDict[str, str]):
     """The fields of a form. If one is repeated, its last value counts; `filled` returns all."""
 
-    def __init__(self, fields: Iterable[tuple[str, str]] = ()) -> None:
-        """Raises ValueError if `SHOWN` is invalid."""
+    def __init__(self, fields: Iterable[tuple[str, str]] = (), *, is_kept: bool = False) -> None:
+        """`is_kept`: it is on a kept page, which a reload does not renew.
+
+        Raises ValueError if `SHOWN` is invalid.
+        """
+        self._is_kept = is_kept
         fields = list(fields)
         super().__init__([field for field in fields if field[0] not in (SHOWN, JUDGED)])
         shown = dict(fields).get(SHOWN)
@@ -103,7 +108,9 @@ class Form(ImmutableMultiDict[str, str]):
         if is_from_page and self._judged != _digest(state):
             raise LocalFault(
                 "Nothing was done, because this has changed since it was shown.",
-                "Reload the page, and decide again.",
+                phrase("Go back, and begin again.")
+                if self._is_kept
+                else phrase("Reload the page, and decide again."),
             )
 
 
@@ -127,8 +134,9 @@ async def read_form(request: Request) -> Form:
         LocalFault: the body is too large, incomplete or no form.
     """
     body = await read_body(request.receive)
+    is_kept = "/result/" in request.headers.get("referer", "")
     try:
-        return Form(parse_qsl(body.decode("ascii"), keep_blank_values=True))
+        return Form(parse_qsl(body.decode("ascii"), keep_blank_values=True), is_kept=is_kept)
     except (ValueError, msgspec.DecodeError) as error:
         raise invalid_form() from error
 
