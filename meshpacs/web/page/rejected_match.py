@@ -4,7 +4,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.web.page.view_base import PageWriter, redirect
+from meshpacs.web.page.view_base import PageWriter, done
 
 
 async def after_rejection(
@@ -13,4 +13,4 @@ async def after_rejection(
     """Lead `back`, but first name any workstations that have got the rejected prior."""
     if workstations := await writer.node.audit.recipients_of_match(*patients):
         return writer.page(request, "match_rejected.html", workstations=workstations, back=back)
-    return redirect(request, back)
+    return done(request, back, "timeline.kept_apart")

@@ -42,6 +42,10 @@ def value(page, name):
     return re.search(rf'name="{name}" value="([^"]*)"', page)[1]
 
 
+def confirmed(plan):
+    return {"confirmed": "on", "_judged": value(plan, "_judged")}
+
+
 async def details(browser):
     return [(each.user, each.detail) for each in await browser.node.audit.who("", "")]
 
@@ -83,7 +87,7 @@ async def test_a_study_is_erased_after_its_plan_unless_it_is_held_and_can_come_b
     plan = text(await browser.post(f"{path}/erase", reason))
     assert "Erase one image at all clinics?" in plan
     assert await browser.node.references("1.1")
-    done = await browser.post(f"{path}/erase", reason | {"plan": value(plan, "plan")})
+    done = await browser.post(f"{path}/erase", reason | confirmed(plan))
     assert "One image is erased" in text(done)
     assert not await browser.node.references("1.1")
     page = text(await browser.get(path))
@@ -98,14 +102,14 @@ async def test_a_study_is_erased_after_its_plan_unless_it_is_held_and_can_come_b
 
 async def test_no_more_is_erased_than_the_plan_has_shown(browser, tmp_path):
     path, form = "/privacy/study/1.1/erase", {"reason": "wrong-patient"}
-    plan = value(text(await browser.post(path, form)), "plan")
+    plan = text(await browser.post(path, form))
     await browser.north.take_in(tmp_path / "later", {"3": image("1.1", 2, "0815", "Third^Cem")})
-    again = text(await browser.post(path, form | {"plan": plan}))
-    assert "Nothing was erased" in again
+    refusal = await browser.post(path, form | confirmed(plan), referer="http://node/result/1")
+    assert "Go back, and begin again" in text(refusal, 400)
+    again = text(await browser.post(path, form))
     assert "images of several patients" in again
     form["series"] = value(again, "series")
-    plan = value(text(await browser.post(path, form)), "plan")
-    await browser.post(path, form | {"plan": plan})
+    await browser.post(path, form | confirmed(text(await browser.post(path, form))))
     assert [each.sop_uid for each in await browser.node.references("1.1")] == ["1.1.1.1"]
 
 
@@ -171,5 +175,5 @@ async def test_a_stray_series_of_a_held_study_is_moved_or_hidden(browser, tmp_pa
     form |= {"reason": "wrong-patient"}
     plan = text(await browser.post(f"{path}/erase", form))
     assert "seven days" not in plan
-    await browser.post(f"{path}/erase", form | {"plan": value(plan, "plan")})
+    await browser.post(f"{path}/erase", form | confirmed(plan))
     assert len(entries("1.1")) == len(entries("1.3")) == 1

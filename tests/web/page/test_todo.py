@@ -48,7 +48,7 @@ async def test_a_decision_ends_the_doubt_about_a_given_name(nord, tmp_path, same
     staff = await browser(nord.service, tmp_path)
     assert await listed(staff) == (["Two names under one Patient ID"], 1)
     done = await staff.post("/timeline/1.1?todo", {"other": "1.2", "same": same})
-    assert done.headers["location"] == "/todo?done=decided"
+    assert done.headers["location"] == "/todo"
     assert await listed(staff) == ([], 0)
 
 
@@ -81,7 +81,7 @@ async def test_a_doubt_in_old_studies_waits_until_it_is_dismissed(nord, tmp_path
     await nord.take_in(tmp_path / "n", series(2, values))
     staff = await browser(nord.service, tmp_path)
     (path,) = await dismissals(staff)
-    assert (await staff.post(path, {})).headers["location"] == "/todo?done=dismissed"
+    assert (await staff.post(path, {})).headers["location"] == "/todo"
     assert (await staff.post(path, {})).status == 400
     await nord.stop()
     await nord.start()
@@ -221,7 +221,7 @@ async def test_staff_choose_a_version(nord, tmp_path):
     staff = await browser(nord.service, tmp_path)
     assert await listed(staff) == (["Duplicate instances"], 1)
     done = await staff.post("/conflicts?todo", {"study": "1.1", "use": "first"})
-    assert done.headers["location"] == "/todo?done=decided"
+    assert done.headers["location"] == "/todo"
     assert await listed(staff) == ([], 0)
 
 

@@ -25,17 +25,17 @@ from meshpacs.node.corrections.views import PatientCorrectionView
 from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.parser import parse_query
-from meshpacs.web.page.forms import read_form
+from meshpacs.web.page.forms import Form, read_form
 from meshpacs.web.page.todo.corrections import follow_correction, may_correct
 from meshpacs.web.page.todo.doubtful_patients import studies_with_changed_patient
 from meshpacs.web.page.view_base import (
     NeedsAdministrator,
     Views,
     caller_of,
+    done,
     get,
     is_from_todo,
     post,
-    redirect,
 )
 from meshpacs.web.users import UserRole
 
@@ -54,9 +54,11 @@ class Choice(Frozen):
     """The correction that gives all images to this patient."""
 
 
-async def check_may_correct(node: WholeNode, request: Request) -> None:
+async def check_may_correct(node: WholeNode, request: Request, form: Form | None = None) -> None:
     """Raise `NeedsAdministrator` unless the user may correct the study in the address."""
     if not await may_correct(node, caller_of(request).role, request.path_params["study"]):
+        if form is not None:  # staff have got it while the study was in doubt
+            form.check("settled")
         raise NeedsAdministrator
 
 
@@ -75,6 +77,11 @@ async def series_labels(node: WholeNode, uid: str) -> dict[str, str]:
     return labels
 
 
+def _changes(preview: PatientCorrectionView) -> object:
+    """What a user confirms. Further images of the same studies make no difference."""
+    return {study.study_uid: study.differences for study in preview.studies}
+
+
 class PatientCorrectionViews(Views):
     """Corrects one study, or all studies of the patient, as `meshpacs correct` does."""
 
@@ -88,7 +95,7 @@ class PatientCorrectionViews(Views):
     async def correct(self, request: Request) -> Response:
         """Preview the correction, or apply it once the user has confirmed the preview."""
         form = await read_form(request)
-        await check_may_correct(self._node, request)
+        await check_may_correct(self._node, request, form)
         study = request.path_params["study"]
         patient = ""
         if "choice" in form:
@@ -105,18 +112,20 @@ class PatientCorrectionViews(Views):
             person = await self._node.patients.person_of(study)
             study = ""
             patient = str(person.numbers[0])
-        confirmed = "confirmed" in form
-        view = await self._node.patient_corrections.correct(
-            study, patient, values, confirmed=confirmed
-        )
-        if confirmed and is_from_todo(request):
-            await follow_correction(self._node, request.path_params["study"])
-            return redirect(request, "/todo?done=correction")
-        if confirmed and "choice" in form:  # a holder's copy stays mixed for a few more seconds
-            return self._writer.page(request, "patient_chosen.html", study=study)
-        if confirmed:
-            return redirect(request, f"/patients/{quote(request.path_params['study'])}")
-        return await self._page(request, typed | ({"all": "on"} if "all" in form else {}), view)
+        corrections = self._node.patient_corrections
+        preview = await corrections.correct(study, patient, values, confirmed=False)
+        if "confirmed" not in form:
+            all_studies = {"all": "on"} if "all" in form else {}
+            return await self._page(request, typed | all_studies, preview)
+        form.check(_changes(preview))
+        await corrections.correct(study, patient, values, confirmed=True)
+        opened = request.path_params["study"]
+        if is_from_todo(request):
+            await follow_correction(self._node, opened)
+            return done(request, "/todo", "correction.corrected")
+        if "choice" in form:  # a holder's copy stays mixed for a few more seconds
+            return self._writer.page(request, "patient_chosen.html", study=opened)
+        return done(request, f"/patients/{quote(opened)}", "correction.corrected")
 
     async def _page(
         self, request: Request, typed: dict[str, str], view: PatientCorrectionView | None
@@ -136,6 +145,7 @@ class PatientCorrectionViews(Views):
             series=await series_labels(self._node, study) if choices else {},
             typed=typed,
             view=view,
+            changes=view and _changes(view),
         )
 
     async def _choices(self, study: str) -> dict[str, Choice]:

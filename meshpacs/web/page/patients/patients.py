@@ -20,7 +20,16 @@ from meshpacs.node.patients.views import PatientLink, PatientView, StudyPatient
 from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.study_rows import issuer_name, study_row
 from meshpacs.web.page.todo.corrections import may_correct
-from meshpacs.web.page.view_base import PageWriter, Views, caller_of, get, post, redirect
+from meshpacs.web.page.view_base import (
+    Effect,
+    PageWriter,
+    Views,
+    caller_of,
+    done,
+    get,
+    post,
+    redirect,
+)
 from meshpacs.web.page.viewer.timeline import timeline_values
 from meshpacs.web.users import UserRole
 
@@ -55,7 +64,7 @@ class PatientViews(Views):
         super().__init__(writer)
         self._patients = writer.node.patients
 
-    @post("/patients/{study}/find", UserRole.STAFF)
+    @post("/patients/{study}/find", UserRole.STAFF, Effect.READS)
     async def find(self, request: Request) -> Response:
         """Show the patient of a Patient ID before it is linked."""
         form = await read_form(request)
@@ -67,9 +76,10 @@ class PatientViews(Views):
         form = await read_form(request)
         person = await self._patients.person_of(request.path_params["study"])
         other = _patient_id_in(form)
+        form.check([known for known in self._decided(person) if known.number == other.number])
         by = caller_of(request).name
         await self._patients.link(person.numbers[0], other, by, confirmed=True)
-        return redirect(request, _path(request))
+        return done(request, _path(request), "timeline.confirmed")
 
     @post("/patients/{study}/unlink", UserRole.STAFF)
     async def unlink(self, request: Request) -> Response:
@@ -80,6 +90,7 @@ class PatientViews(Views):
         if "decision" in form:
             stored = *self._patients.links.all(), *self._patients.links.rejected()
             chosen = [link for link in stored if str(link.at_us) == form["decision"]]
+            form.check(bool(chosen))
             view = await self._node.linked_patients.take_back(chosen, by)
         else:
             view = await self._node.linked_patients.unlink(_patient_id_in(form), by)
@@ -89,7 +100,7 @@ class PatientViews(Views):
             findings += await trio.to_thread.run_sync(list, note)
         if findings:
             return await self.show(request, findings=findings)
-        return redirect(request, _path(request))
+        return done(request, _path(request), "patient.undone")
 
     async def _lead_to_correction(self, request: Request, refusal: MixedStudy) -> Response:
         """Open the form that corrects a mixed study, or refuse a user who may not correct it."""

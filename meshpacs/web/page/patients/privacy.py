@@ -1,6 +1,5 @@
 """The views that restrict patients, place legal holds and erase studies, as the commands do."""
 
-import hashlib
 from contextlib import suppress
 from urllib.parse import quote
 
@@ -23,7 +22,7 @@ from meshpacs.node.corrections.findings import move_findings
 from meshpacs.node.corrections.moves import new_study_for
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
-from meshpacs.node.erasure.views import EraseView
+from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.query.delivery import is_uid
@@ -34,7 +33,7 @@ from meshpacs.web.page.forms import choice, day_in, read_form
 from meshpacs.web.page.patients.patient_correction import check_may_correct, series_labels
 from meshpacs.web.page.patients.patients import own_patient_id
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.view_base import Views, caller_of, get, post, redirect
+from meshpacs.web.page.view_base import Views, done, get, post
 from meshpacs.web.users import UserRole
 
 SHOWN = 200
@@ -123,9 +122,16 @@ class PrivacyViews(Views):
         """Restrict a patient or lift the restriction, and show how the other clinics responded."""
         form = await read_form(request)
         restrictions = self._node.restrictions
-        change = restrictions.lift if "off" in form else restrictions.restrict
-        view = await change(form.get("patient", "").strip())
+        patient = form.get("patient", "").strip()
         study = form.get("study", "")
+        if "off" in form:
+            listed = await restrictions.all()
+            since_us = {str(PatientId(view.number, view.issuer)): view.at_us for view in listed}
+            form.check(since_us.get(patient))
+        elif study:  # the patient's view has named the other IDs
+            others = await self._under_other_ids(restrictions, parse_patient_id(patient))
+            form.check(sorted({other["PatientID"] for other in others}))
+        view = await (restrictions.lift if "off" in form else restrictions.restrict)(patient)
         back = f"/privacy/patient/{quote(study, safe='')}" if study else "/settings/privacy"
         return self._writer.page(request, "restricted.html", view=view, back=back)
 
@@ -140,16 +146,18 @@ class PrivacyViews(Views):
         study = quote(form.get("study", ""), safe="")
         day = day_in(form.get("day", ""))
         back = f"/patients/{study}" if study else f"/scheduled?day={day}"
+        patient = form.get("patient", "")
+        form.check((await consents.view(parse_patient_id(patient))).consent)
         if "withdraw" in form:
-            view = await consents.withdraw(form.get("patient", ""))
+            view = await consents.withdraw(patient)
             return self._writer.page(request, "restricted.html", view=view, back=back)
-        await consents.give(form.get("patient", ""), form.get("date", ""))
-        return redirect(request, back)
+        await consents.give(patient, form.get("date", ""))
+        return done(request, back, "privacy.consent_recorded")
 
     # ------------------------------------------------------------ a study
 
     @get("/privacy/study/{study}", UserRole.ADMINISTRATOR)
-    async def study(self, request: Request, error: MeshError | None = None) -> Response:
+    async def study(self, request: Request) -> Response:
         node = self._node
         uid = _study_in(request)
         state = await node.study_states.of(uid)
@@ -157,7 +165,6 @@ class PrivacyViews(Views):
         return self._writer.page(
             request,
             "privacy_study.html",
-            error=error,
             uid=uid,
             study=(await self._described(uid)).get(uid),
             state=state,
@@ -173,14 +180,15 @@ class PrivacyViews(Views):
     async def hold(self, request: Request) -> Response:
         form = await read_form(request)
         uid = _study_in(request)
-        try:
-            if "off" in form:
-                await self._node.holds.end_hold(uid)
-            else:
-                await self._node.holds.hold(uid, choice(HoldReason, form.get("reason", "")))
-        except LocalFault as error:
-            return await self.study(request, error)
-        return redirect(request, f"/privacy/study/{quote(uid, safe='')}")
+        back = f"/privacy/study/{quote(uid, safe='')}"
+        holds = [hold for hold in await self._node.holds.holds() if hold.study_uid == uid]
+        if "off" in form:
+            form.check(sorted(hold.at_us for hold in holds))
+            await self._node.holds.end_hold(uid)
+            return done(request, back, "privacy.hold_ended")
+        form.check(any(hold.node == self._node.node for hold in holds))
+        await self._node.holds.hold(uid, choice(HoldReason, form.get("reason", "")))
+        return done(request, back, "privacy.hold_placed")
 
     @post("/privacy/study/{study}/erase", UserRole.ADMINISTRATOR)
     async def erase(self, request: Request) -> Response:
@@ -190,13 +198,11 @@ class PrivacyViews(Views):
         series = form.get("series", "").split()
         erasures = self._node.erasures
         study = (await self._described(uid)).get(uid)
-        try:
-            reason = choice(EraseReason, form.get("reason", ""))
-            view = await erasures.erase(uid, reason, series=series)
-            if form.get("plan") == _digest(view):
-                view = await erasures.erase(uid, reason, series=series, confirmed=True)
-        except LocalFault as error:
-            return await self.study(request, error)
+        reason = choice(EraseReason, form.get("reason", ""))
+        view = await erasures.erase(uid, reason, series=series)
+        if "confirmed" in form:
+            form.check((view.instances, view.bytes, view.patients))
+            view = await erasures.erase(uid, reason, series=series, confirmed=True)
         return self._writer.page(
             request,
             "erase.html",
@@ -205,8 +211,6 @@ class PrivacyViews(Views):
             view=view,
             reason=reason,
             series=" ".join(series),
-            plan=_digest(view),
-            has_changed="plan" in form,
         )
 
     @post("/privacy/study/{study}/move", UserRole.STAFF)
@@ -218,17 +222,15 @@ class PrivacyViews(Views):
         series = form.get("series", "")
         typed = form.get("to_study", "").strip()
         part = StudyPart((series,))
-        await check_may_correct(self._node, request)
-        try:
-            target = await self._study_named(typed) if typed else new_study_for(uid, part)
-            if "undo" in form:
-                await moves.undo(uid, part, target, confirmed=True)
-                return redirect(request, f"/privacy/study/{quote(uid, safe='')}")
-            view = await moves.move(uid, part, target, confirmed="confirmed" in form)
-        except LocalFault as error:
-            if not caller_of(request).role.includes(UserRole.ADMINISTRATOR):
-                raise
-            return await self.study(request, error)
+        await check_may_correct(self._node, request, form)
+        target = await self._study_named(typed) if typed else new_study_for(uid, part)
+        if "undo" in form:
+            await moves.undo(uid, part, target, confirmed=True)
+            return done(request, f"/privacy/study/{quote(uid, safe='')}", "privacy.moved_back")
+        view = await moves.move(uid, part, target, confirmed=False)
+        if "confirmed" in form:
+            form.check((view.images, view.source_patient, view.target_patient))
+            view = await moves.move(uid, part, target, confirmed=True)
         return self._writer.page(
             request,
             "move_series.html",
@@ -261,15 +263,25 @@ class PrivacyViews(Views):
         """Stop or approve an erasure, undo its move, or keep a study that was sent again."""
         form = await read_form(request)
         erasures = self._node.erasures
-        if "keep" in form:
-            await erasures.keep(form.get("id", ""))
-        elif "undo_move" in form:
-            await self._node.moves.undo_with_erasure(form.get("id", ""))
-        else:
-            await (erasures.approve if "approve" in form else erasures.stop)(form.get("id", ""))
+        erasure_id = form.get("id", "")
         study = form.get("study", "")
         back = f"/privacy/study/{quote(study, safe='')}" if study else "/settings/privacy"
-        return redirect(request, back)
+        states = {
+            view.id: (view.state, bool(view.returned and view.returned.withheld))
+            for view in await self._node.erasure_list.erasures(study)
+        }
+        form.check(states.get(erasure_id))
+        if "keep" in form:
+            await erasures.keep(erasure_id)
+            return done(request, back, "privacy.kept_returned")
+        if "undo_move" in form:
+            await self._node.moves.undo_with_erasure(erasure_id)
+            return done(request, back, "privacy.moved_back")
+        if "approve" in form:
+            await erasures.approve(erasure_id)
+            return done(request, back, "privacy.approved")
+        await erasures.stop(erasure_id)
+        return done(request, back, "privacy.stopped")
 
     async def _described(self, *uids: str) -> dict[str, dict[str, str]]:
         """The attributes by which a user recognises studies, by UID. Erased studies are missing."""
@@ -291,8 +303,3 @@ def _study_in(request: Request) -> str:
     if not is_uid(uid):
         raise LocalFault("The address names no study.", "Open one from the list of studies.")
     return uid
-
-
-def _digest(view: EraseView) -> str:
-    """A digest of the plan, which changes if more or other patients' images would be erased."""
-    return hashlib.sha256(repr((view.instances, view.bytes, view.patients)).encode()).hexdigest()

@@ -2,35 +2,39 @@
 
 import { firstPicture, follow, viewer } from "./images/main.js";
 import { offer } from "./images/placing.js";
+import { loadWith, refreshSoon } from "./live.js";
+import { ask, pageText, Refusal } from "./node_requests.js";
 import { fold } from "./timeline_folding.js";
 
 const YIELD_MS = 1000;
+const RETRY_S = 10;
 
 const timeline = document.querySelector(".timeline");
 const priors = () => viewer.studies.slice(1);
 const query = () => String(new URLSearchParams(priors().map(({ uid }) => ["with", uid])));
 const showChecking = () => timeline.replaceChildren(document.querySelector("#checking").content.cloneNode(true));
+const loadInBackground = () => refreshSoon(timeline);
 let loads = 0;
 
-async function load(focused, headers = {}) {
+/** Fill the timeline. If the node does not answer, this throws, so that `live.js` says so and tries again. */
+async function load(focused, options) {
   const turn = ++loads;
   try {
-    const response = await fetch(`${timeline.dataset.address}?${query()}`, { headers: { Accept: "application/json", ...headers } });
-    const text = await response.text();
+    const text = await (await ask(`${timeline.dataset.live}?${query()}`, options)).text();
     if (turn !== loads) return;
-    if (!response.ok) {
-      const { what = "", mend = "" } = JSON.parse(text);
-      throw new Error(`${what} ${mend}`);
-    }
+    timeline.dataset.every = "Infinity";
     timeline.innerHTML = text;
     viewer.setSamePatient(timeline.querySelector("[data-same]").dataset.same.split(" "));
   } catch (error) {
     if (turn !== loads) return;
     showChecking();
-    timeline.querySelector("[role=status]").textContent = error.message;
     // Two studies are of two people unless the node says that they are not.
     viewer.setSamePatient([]);
-    return timeline.querySelector("[role=alert]").toggleAttribute("hidden", !priors().length);
+    timeline.querySelector("[role=alert]").toggleAttribute("hidden", !priors().length);
+    timeline.querySelector("[role=status]").textContent = error instanceof Refusal ? error.message : pageText("silent");
+    timeline.dataset.every = error instanceof Refusal ? "Infinity" : RETRY_S;
+    if (!(error instanceof Refusal)) throw error;
+    return;
   }
   for (const card of timeline.querySelectorAll("[data-uid]")) {
     offer(card, (pane) => change(card, () => open(card.dataset.uid, pane)));
@@ -73,7 +77,7 @@ function change(card, work) {
   if (full) full.search = `StudyInstanceUIDs=${viewer.studies.map(({ uid }) => uid)}`;
   timeline.classList.remove("unfolded");
   showChecking();
-  load(card.dataset.uid);
+  load(card.dataset.uid).catch(loadInBackground);
 }
 
 // A decision about a possible prior loads the page again. The hash keeps the report panel open.
@@ -84,9 +88,11 @@ timeline.addEventListener("submit", ({ target: form }) => {
 // Folding may change the height, which an observer must not do in its own frame.
 new ResizeObserver(() => requestAnimationFrame(() => fold(timeline))).observe(timeline);
 
-const loadInBackground = () => load(document.activeElement?.dataset.uid, { "X-Background": "1" });
+// The search asks other clinics, so it is repeated after a change, and not at intervals.
+loadWith(timeline, (background) => load(document.activeElement?.dataset.uid, background));
 for (const name of ["revision-changed", "series-changed"]) viewer.view.addEventListener(name, loadInBackground);
 viewer.view.addEventListener("study-changed", () => {
+  loads += 1; // a running request is about the study as it was
   viewer.setSamePatient([]);
   showChecking();
   loadInBackground();
@@ -94,4 +100,4 @@ viewer.view.addEventListener("study-changed", () => {
 
 // The search yields to the first image, unless it must say whether priors are of this patient.
 if (!priors().length) await Promise.race([firstPicture, new Promise((resolve) => setTimeout(resolve, YIELD_MS))]);
-load();
+load().catch(loadInBackground);

@@ -21,10 +21,10 @@ from meshpacs.web.page.view_base import (
     NeedsAdministrator,
     Views,
     caller_of,
+    done,
     get,
     is_from_todo,
     post,
-    redirect,
     texts_of,
 )
 from meshpacs.web.page.viewer.stacks import text
@@ -54,27 +54,33 @@ class ConflictViews(Views):
         study = form.get("study", "")
         choice = form.get("use", "")
         corrections = self._node.corrections
+        listed = (view for view in await corrections.studies() if view.study_uid == study)
+        versions = next(listed, None)
+        form.check(versions)
         if choice == "remove":
             await corrections.remove(study)
         elif choice == "same":
             await self._node.conflicting_ids.confirm(study, caller_of(request).name)
         elif choice in ("newer", "first"):
-            if choice in await self._reserved_now(request, study):
+            if choice in await self._reserved_now(request, study, versions):
                 raise NeedsAdministrator
             await corrections.use(study, newer=choice == "newer")
         else:
             raise LocalFault("No version was chosen.", "Choose the newer or the first version.")
-        return redirect(request, "/todo?done=decided" if is_from_todo(request) else "/conflicts")
+        return done(
+            request, "/todo" if is_from_todo(request) else "/conflicts", f"conflicts.done_{choice}"
+        )
 
-    async def _reserved_now(self, request: Request, study_uid: str) -> set[str]:
+    async def _reserved_now(
+        self, request: Request, study_uid: str, versions: VersionsView | None
+    ) -> set[str]:
         """The choices that the user may not make, whatever an older page has offered."""
         node = self._node
         read = node.context.executor.read
         study = node.context, node.corrections, study_uid
         if _is_administrator(request) or not await read(was_corrected, *study):
             return set()
-        listed = (view for view in await node.corrections.studies() if view.study_uid == study_uid)
-        return await read(correcting_choices, *study, next(listed, None))
+        return await read(correcting_choices, *study, versions)
 
 
 def _is_administrator(request: Request) -> bool:

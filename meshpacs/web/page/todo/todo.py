@@ -16,7 +16,16 @@ from meshpacs.web.page.forms import choice, read_form
 from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.todo.conflicts import conflict_details
 from meshpacs.web.page.todo.items import Items, items_for
-from meshpacs.web.page.view_base import HEADERS, PageWriter, Views, caller_of, get, post, redirect
+from meshpacs.web.page.view_base import (
+    HEADERS,
+    Effect,
+    PageWriter,
+    Views,
+    caller_of,
+    done,
+    get,
+    post,
+)
 from meshpacs.web.page.worklist.practice import SHOWN, practice_rows
 from meshpacs.web.users import UserRole
 
@@ -52,7 +61,6 @@ class ToDoViews(Views):
             conflicts=conflicts,
             **await conflict_details(node, request, conflicts),
             departments=[row for row in await departments(node.practice_store) if row.waiting],
-            done=request.query_params.get("done"),
             to_todo="?todo",
             readable_names=readable_names,
             **await practice_rows(node, items.proposals, items.refused, items.results),
@@ -90,8 +98,9 @@ class ToDoViews(Views):
             rows[uid] = [study_row(self._node, match, names) for match in matches]
         return rows
 
-    @post("/todo/dismiss/{key}", UserRole.STAFF)
+    @post("/todo/dismiss/{key}", UserRole.STAFF, Effect.ADDS)
     async def dismiss(self, request: Request) -> Response:
+        """Add a dismissal. Its key is a digest of the item, so it fits none that has changed."""
         node = self._node
         items = await items_for(node, caller_of(request).role)
         if not (doubts := items.dismissed_by(request.path_params["key"])):
@@ -101,7 +110,7 @@ class ToDoViews(Views):
         await node.corrections.dismissals.add(doubt.key for doubt in doubts)
         for uid in sorted({uid for doubt in doubts for uid in doubt.study_uids}):
             node.audit.note(Event.CHANGED, uid, detail="dismissed a doubt about the patient")
-        return redirect(request, "/todo?done=dismissed")
+        return done(request, "/todo", "todo.done_dismiss")
 
     @post("/todo/rejections/{note}", UserRole.ADMINISTRATOR)
     async def decide_rejection(self, request: Request) -> Response:
@@ -109,8 +118,10 @@ class ToDoViews(Views):
         notes = self._node.rejections
         decisions = {"accept": notes.accept, "dismiss": notes.dismiss}
         decide = choice(decisions.__getitem__, form.get("decision", ""))
-        await decide(request.path_params["note"])
-        return redirect(request, "/todo")
+        note_uid = request.path_params["note"]
+        form.check(any(note.note_uid == note_uid and note.why for note in notes.all()))
+        await decide(note_uid)
+        return done(request, "/todo", f"todo.done_{form['decision']}")
 
     @post("/todo/forwarding/{rule}/{study}", UserRole.ADMINISTRATOR)
     async def decide_forwarding(self, request: Request) -> Response:
@@ -118,5 +129,9 @@ class ToDoViews(Views):
         forwarding = self._node.forwarding
         decisions = {"retry": forwarding.retry, "dismiss": forwarding.dismiss}
         decide = choice(decisions.__getitem__, form.get("decision", ""))
-        await decide(request.path_params["rule"], request.path_params["study"])
-        return redirect(request, "/todo")
+        item = request.path_params["rule"], request.path_params["study"]
+        form.check(
+            item in [(rule, study.study_uid) for rule, study in await forwarding.undecided()]
+        )
+        await decide(*item)
+        return done(request, "/todo", f"todo.done_{form['decision']}")

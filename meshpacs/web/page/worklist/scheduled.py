@@ -214,7 +214,8 @@ class ScheduledViews(Views):
         if "undo" in form:
             await self._node.patients.undo_rejection(study, form["undo"], by)
         else:
-            other, same = decision_in(form)
+            person = self._node.patients.scheduled_person(study)
+            other, same = await decision_in(form, self._node.patients, person)
             await self._node.patients.decide_scheduled(study, other, by, same=same)
             if not same:
                 rejected = await self._node.patients.person_of(other)
