@@ -151,13 +151,14 @@ def _accented_groups(name: str) -> set[str]:
 
 
 def readable_names(value: str) -> tuple[str, ...]:
-    """Each component group of a PN value that is not empty, as `family, given`."""
+    """Each component group of a PN value that is not empty, as `family, prefix given`."""
     return tuple(_readable(group) for group in value.split("=") if group.strip("^ "))
 
 
 def _readable(group: str) -> str:
-    family, _, rest = group.partition("^")
-    given = " ".join(rest.replace("^", " ").split())
+    family, *rest = group.split("^")
+    with_prefix = *rest[2:3], *rest[:2], *rest[3:]  # in DICOM, "Dr." follows the given names
+    given = " ".join(" ".join(with_prefix).split())
     return f"{family}, {given}" if family and given else family or given
 
 

@@ -74,7 +74,7 @@ def test_groups_keep_their_positions() -> None:
 
 def test_a_name_is_readable_in_each_script_that_it_has():
     assert readable_names("Yamada^Tarou=山田^太郎=") == ("Yamada, Tarou", "山田, 太郎")
-    assert readable_names("Muster^Eva^Maria^Dr.") == ("Muster, Eva Maria Dr.",)
+    assert readable_names("Muster^Eva^Maria^Dr.") == ("Muster, Dr. Eva Maria",)
     assert readable_names("^Eva") == ("Eva",)
     assert readable_names("^^=") == ()
 

@@ -132,6 +132,7 @@ class AuditViews(Views):
             request,
             "patient_accesses.html",
             patient=person.patient,
+            issuer=study_row(node, person.study, node.names()).issuer,
             name=" · ".join(readable_names(person.patient.patient_name)),
             studies=studies,
             entries=list(entries.values()),
