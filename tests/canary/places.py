@@ -15,7 +15,7 @@ from meshpacs.dataset.uids import EXPLICIT_LITTLE, MODALITY_WORKLIST_FIND, PATIE
 from meshpacs.web import admin_api
 from meshpacs.web.dicomweb.app import OPERATIONS
 from meshpacs.web.page.app import page_app
-from meshpacs.web.page.view_base import ViewHandler
+from meshpacs.web.page.view_handler import ViewHandler
 from meshpacs.web.sharing.app import Sharing
 from tests.canary.patients import data_set
 from tests.dicom.running_server import CT

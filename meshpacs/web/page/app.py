@@ -37,6 +37,7 @@ from meshpacs.web.page.studies.upload import Upload
 from meshpacs.web.page.todo.conflicts import ConflictViews
 from meshpacs.web.page.todo.todo import ToDoViews
 from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter
+from meshpacs.web.page.view_handler import routes_of
 from meshpacs.web.page.viewer.full_viewer import FullViewer
 from meshpacs.web.page.viewer.image_display import ImageDisplay
 from meshpacs.web.page.viewer.images import Images
@@ -68,7 +69,7 @@ def page_app(node: WholeNode, callers: Callers, viewer_files: ViewerFiles | None
 
     return Starlette(
         routes=[
-            *(route for part in parts for route in part(writer).routes()),
+            *(route for part in parts for route in routes_of(part(writer), writer)),
             Mount("/static/{digest}", KeptFiles(directory=STATIC)),
             Route("/{name:path}", FullViewer(writer).file),
         ],

@@ -19,10 +19,6 @@ from starlette.requests import Request
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.phrases import phrase
-from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import Person
-from meshpacs.node.patients.views import Relation
-from meshpacs.query.mixed_studies import Decision
 from meshpacs.typed.days import read_day
 from meshpacs.web.admin_authentication import read_body
 
@@ -150,26 +146,6 @@ def invalid_form() -> LocalFault:
     return LocalFault(
         "The submitted form is incomplete or invalid.", "Reload the page, and send it from there."
     )
-
-
-async def decision_in(form: Form, patients: Patients, person: Person) -> tuple[str, bool]:
-    """The other study in the form of a match, and whether staff confirm that it is `person`'s.
-
-    Raises:
-        LocalFault: somebody has decided meanwhile. Views offer only matches that are undecided.
-    """
-    if form.get("same") not in ("yes", "no"):
-        raise invalid_form()
-    other_uid = form.get("other", "")
-    other = await patients.person_of(other_uid)
-    relation = person.relation(other.study)
-    is_confirmed = (
-        relation is Relation.SAME
-        and other.patient != person.patient
-        and patients.links.decision(person.patient, other.patient) is Decision.LINKED
-    )
-    form.check("decided" if is_confirmed or relation is Relation.REJECTED else "undecided")
-    return other_uid, form["same"] == "yes"
 
 
 def day_in(text: str) -> str:

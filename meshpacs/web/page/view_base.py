@@ -1,4 +1,4 @@
-"""The base of all views of the page: access control, rendering and errors."""
+"""The base of all views of the page: their routes, rendering and answers."""
 
 import hashlib
 from collections.abc import Awaitable, Callable, Iterator
@@ -6,21 +6,16 @@ from enum import Enum, auto
 from functools import cache, partial
 from pathlib import Path
 from typing import Protocol, TypeVar
-from urllib.parse import quote
-from weakref import WeakValueDictionary
 
 import msgspec
-import trio
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.requests import Request
 from starlette.responses import FileResponse, HTMLResponse, JSONResponse, RedirectResponse, Response
-from starlette.routing import Route
 from starlette.staticfiles import StaticFiles
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp
 
-from meshpacs.common.errors import LocalFault, MeshError, only_fault
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_REPORT_CHARACTERS
-from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
 from meshpacs.features.migration.findings import migration_findings
@@ -31,18 +26,14 @@ from meshpacs.node.erasure.findings import erasure_findings, plan_findings
 from meshpacs.node.membership.findings import departure_findings
 from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
 from meshpacs.web.admin_authentication import read_body
-from meshpacs.web.admin_json import EventStream, until_disconnect
 from meshpacs.web.callers import (
     BACKGROUND,
     CALLER,
-    SAFE_METHODS,
     Caller,
     Callers,
-    is_from_other_site,
 )
-from meshpacs.web.error_responses import error_response
-from meshpacs.web.page.advice import advice_html, advice_text
-from meshpacs.web.page.form_answers import ONCE, SecretPage, error_fields, for_script
+from meshpacs.web.page.advice import advice_html
+from meshpacs.web.page.form_answers import SecretPage, error_fields
 from meshpacs.web.page.forms import invalid_form, judged
 from meshpacs.web.page.guides import guide_for
 from meshpacs.web.page.texts import Texts, languages, preferred_language, texts_in
@@ -202,7 +193,7 @@ class PageWriter:
 
     def error(self, request: Request, error: MeshError, status: int) -> Response:
         """Answer with an error. A view calls this only for another status than that of `raise`."""
-        if _wants_json(request):
+        if wants_json(request):
             return json_error(request, error, status)
         return self.page(request, "error.html", status=status, error=error)
 
@@ -224,13 +215,6 @@ class Views:
         for name, function in vars(type(self)).items():
             for path, method, role, effect in getattr(function, "routes", ()):
                 yield View(path, getattr(self, name), method, role, effect)
-
-    def routes(self) -> list[Route]:
-        """The routes, each behind the check of its caller."""
-        return [
-            Route(view.path, ViewHandler(view, self._writer), methods=[view.method])
-            for view in self.views()
-        ]
 
 
 def get(
@@ -393,109 +377,13 @@ class NeedsAdministrator(Exception):
     """Raised by a view that is open to staff, if this request goes beyond what they may do."""
 
 
-class ViewHandler:
-    """Checks the caller, calls a view, and shows its errors; no error ends the node."""
-
-    def __init__(self, view: View, writer: PageWriter) -> None:
-        self._view = view
-        self._writer = writer
-        self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
-        """By path, so that no other change comes between a form's comparison and its own."""
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        caller = self._writer.callers.find(scope)
-        request = Request({**scope, CALLER: caller}, receive)
-        response: ASGIApp | None = self._refusal(request, caller)
-        if response is None and request.method == "GET":  # many views search the mesh
-            response = await until_disconnect(receive, partial(self._answer, request))
-        elif response is None:  # a change is completed even if its client leaves
-            response = await self._submit(request, caller)
-        if response is not None:
-            await response(scope, receive, send)
-
-    def _refusal(self, request: Request, caller: Caller | None) -> Response | None:
-        role = self._view.role
-        if request.method not in SAFE_METHODS and is_from_other_site(request.scope):
-            error = LocalFault("The request came from another site's page.", "Use this page.")
-            return self._writer.error(request, error, 403)
-        if role is None:
-            return None
-        if caller is None:
-            return self._ask_to_sign_in(request)
-        if not caller.role.includes(role):
-            return self._forbidden(request, role)
-        return None
-
-    def _forbidden(self, request: Request, needed: UserRole) -> Response:
-        self._writer.callers.log_forbidden(f"{self._view.method} {self._view.path}")
-        texts = texts_of(request)
-        error = LocalFault(
-            "This needs the role {role}, and you have the role {other}.",
-            "An administrator can change that under Settings.",
-        ).format(role=texts(f"roles.{needed}"), other=texts(f"roles.{caller_of(request).role}"))
-        return self._writer.error(request, error, 403)
-
-    def _ask_to_sign_in(self, request: Request) -> Response:
-        if request.method == "GET" and not _wants_json(request):
-            return redirect(request, f"/sign-in?next={quote(path_of(request))}")
-        if "text/html" not in request.headers.get("accept", ""):
-            error = LocalFault("You are not signed in.", "Sign in, and try again.")
-            return json_error(request, error, 401)
-        values = {"next": "", "problem": texts_of(request)("sign_in.not_saved")}
-        return self._writer.page(request, "sign_in.html", status=401, no_users=False, **values)
-
-    async def _submit(self, request: Request, caller: Caller | None) -> ASGIApp:
-        """Answer a POST. One of `forms.js` acts once, and a page that it leads to is kept."""
-        if ONCE not in request.headers:
-            return await self._answer_in_turn(request)
-
-        async def act() -> Response:
-            response = await self._answer_in_turn(request)
-            assert isinstance(response, Response), "a stream cannot answer a form"
-            return response
-
-        if self._view.role is None or caller is None or caller.session is None:
-            return for_script(request, await act())
-        key = hashlib.sha256(f"{request.headers[ONCE]} {path_of(request)}".encode()).hexdigest()[
-            :24
-        ]
-        response = await caller.session.submissions.once(key, act)
-        is_kept = response.status_code < 400
-        return for_script(request, response, address(request, f"/result/{key}") if is_kept else "")
-
-    async def _answer_in_turn(self, request: Request) -> ASGIApp:
-        if self._view.effect is not Effect.CHANGES:
-            return await self._answer(request)
-        async with self._turns.setdefault(request.url.path, trio.Lock()):
-            return await self._answer(request)
-
-    async def _answer(self, request: Request) -> ASGIApp:
-        try:
-            response = await self._view.endpoint(request)
-        except NeedsAdministrator:
-            return self._forbidden(request, UserRole.ADMINISTRATOR)
-        except Exception as error:
-            fault = only_fault(error)
-            if fault is None:
-                log.exception("page_failed", path=self._view.path)
-                fault = MeshError(
-                    "The page failed because of an error in meshpacs.",
-                    "The node's log has the details.",
-                )
-                return self._writer.error(request, fault, 500)
-            return self._writer.error(request, fault, error_response(fault).status_code)
-        if isinstance(response, EventStream):
-            response.translate = partial(advice_text, texts_of(request).language)
-        return response
-
-
 def json_error(request: Request, error: MeshError, status: int) -> Response:
     """An error for a script of the page."""
     fields = error_fields(error, texts_of(request).language, _advice_links(request))
     return JSONResponse(fields, status, HEADERS)
 
 
-def _wants_json(request: Request) -> bool:
+def wants_json(request: Request) -> bool:
     """Whether the request comes from a script of the page, which shows errors itself."""
     return "application/json" in request.headers.get("accept", "")
 

@@ -5,6 +5,7 @@ from starlette.applications import Starlette
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.web.callers import Callers
 from meshpacs.web.page.view_base import PageWriter
+from meshpacs.web.page.view_handler import routes_of
 from meshpacs.web.page.viewer.images import Images
 from meshpacs.web.sharing.admin_routes import ShareRequests
 from meshpacs.web.sharing.meeting_place import MeetingPlace
@@ -27,7 +28,7 @@ class Sharing:
         """Requests that make, list and revoke links."""
         views = ShareViews(writer, self.requests, images)
         place = MeetingPlace(node, writer, shares.has_local)
-        self.app = Starlette(routes=[*place.routes(), *views.routes()])
+        self.app = Starlette(routes=[*place.routes(), *routes_of(views, writer)])
         """Serves the page that opens links, and the view that makes them."""
         study = SharedStudy(node, shares, images)
         node.browser_relay.serve_viewer = Viewers(node, shares, study.app).serve

@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.web.page.forms import Form, choice, read_form
+from meshpacs.web.page.sign_in import check_repeated
 from meshpacs.web.page.view_base import Effect, PageWriter, Views, caller_of, done, get, post
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens, remove_token
 from meshpacs.web.users import UserRole, add_user, change_user, known_user, read_users, remove_user
@@ -108,8 +109,7 @@ class SettingViews(Views):
 
 def _password_in(form: Form) -> str:
     password = form.get("password", "")
-    if password != form.get("repeated", password):
-        raise LocalFault("The two passwords differ.", "Type them again.")
+    check_repeated(password, form.get("repeated", password))
     return password
 
 

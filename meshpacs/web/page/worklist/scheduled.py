@@ -52,8 +52,8 @@ from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
 from meshpacs.typed.modalities import MODALITIES, unusual_modality
-from meshpacs.web.page.forms import Doubt, Form, day_in, decision_in, read_form
-from meshpacs.web.page.rejected_match import after_rejection
+from meshpacs.web.page.forms import Doubt, Form, day_in, read_form
+from meshpacs.web.page.match_decisions import after_rejection, decision_in
 from meshpacs.web.page.study_rows import Candidate, StudyRow, candidates, study_row
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import HEADERS, Effect, Views, caller_of, done, get, post, texts_of
