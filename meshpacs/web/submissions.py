@@ -48,8 +48,9 @@ class Submissions:
         return submission.outcome if submission else None
 
     def replace(self, key: str, outcome: Response) -> None:
-        """Keep another outcome under a known key. A repeat still does not act."""
-        self._kept[key].outcome = outcome
+        """Keep another outcome under a key, unless it is forgotten. A repeat still does not act."""
+        if key in self._kept:
+            self._kept[key].outcome = outcome
 
     def _forget_old(self) -> None:
         newest = list(self._kept.items())[-MAX_KEPT_SUBMISSIONS:]

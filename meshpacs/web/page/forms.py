@@ -134,11 +134,16 @@ async def read_form(request: Request) -> Form:
         LocalFault: the body is too large, incomplete or no form.
     """
     body = await read_body(request.receive)
-    is_kept = "/result/" in request.headers.get("referer", "")
+    is_kept = bool(result_key(request))
     try:
         return Form(parse_qsl(body.decode("ascii"), keep_blank_values=True), is_kept=is_kept)
     except (ValueError, msgspec.DecodeError) as error:
         raise invalid_form() from error
+
+
+def result_key(request: Request) -> str:
+    """The key of the kept page from which a form was sent; empty if it is from another view."""
+    return request.headers.get("referer", "").partition("/result/")[2]
 
 
 def invalid_form() -> LocalFault:

@@ -23,6 +23,7 @@ from meshpacs.web.callers import (
 from meshpacs.web.error_responses import error_response
 from meshpacs.web.page.advice import advice_text
 from meshpacs.web.page.form_answers import ONCE, for_script
+from meshpacs.web.page.forms import result_key
 from meshpacs.web.page.view_base import (
     Effect,
     NeedsAdministrator,
@@ -115,6 +116,9 @@ class ViewHandler:
         ]
         response = await caller.session.submissions.once(key, act)
         is_kept = response.status_code < 400
+        if is_kept and self._view.effect is Effect.CHANGES and (asking := result_key(request)):
+            # Back must not ask again what has been answered.
+            caller.session.submissions.replace(asking, Response())
         return for_script(request, response, address(request, f"/result/{key}") if is_kept else "")
 
     async def _answer_in_turn(self, request: Request) -> ASGIApp:

@@ -361,3 +361,32 @@ async def test_a_study_with_two_patients_is_marked(nord, tmp_path, accession):
     stray = instance("1.1.2.1", study="1.1", series="1.1.2", PatientID="4712", **BELA)
     await nord.take_in(tmp_path / "stray", {"2": stray})
     assert (await text_of(person, DAY)).count("Two patients") == 1
+
+
+async def test_an_open_day_is_written_again_only_after_a_change(nord, tmp_path, monkeypatch):
+    monkeypatch.setattr("meshpacs.web.page.worklist.scheduled.PRIORS_S", 10**12)
+    staff = await browser(nord.service, tmp_path)
+
+    async def refresh(page):
+        address = re.search(r'id="scheduled" data-live="(.*?)"', page.body.decode())[1]
+        return await staff.get(address.replace("&amp;", "&"))
+
+    page = await staff.get(DAY)
+    assert (await refresh(page)).status == 204
+    await staff.post("/scheduled/new", FORM)
+    page = await refresh(page)
+    assert b"Muster" in page.body
+    assert (await refresh(page)).status == 204
+    await nord.take_in(tmp_path / "today", {"1": file("1.9", "4711", ANNA, "29990131")})
+    assert (await refresh(page)).status == 200
+
+
+async def test_an_old_form_changes_no_examination_that_has_got_another_patient(nord, tmp_path):
+    staff = await browser(nord.service, tmp_path)
+    await staff.post("/scheduled/new", FORM)
+    path = re.search(r'"(/scheduled/[^/"]+)">Change', (await staff.get(DAY)).body.decode())[1]
+    judged = re.search('"_judged" value="(.*?)"', (await staff.get(path)).body.decode())[1]
+    await staff.post(path, FORM | {"patient_id": "4712", "family": "Neu"})
+    changed = {"description": "Pelvis", "_shown": json.dumps({"description": FORM["description"]})}
+    assert (await staff.post(path, FORM | changed | {"_judged": judged})).status == 400
+    assert b"Pelvis" not in (await staff.get(DAY)).body

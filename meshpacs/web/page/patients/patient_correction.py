@@ -106,6 +106,8 @@ class PatientCorrectionViews(Views):
         else:
             typed = {name: form[name].strip() for name in FIELDS if form.get(name, "").strip()}
             values = typed_values(*(typed.get(name) for name in FIELDS))
+        if "edit" in form:
+            return await self._page(request, dict(form), None)
         if "all" in form:
             if not caller_of(request).role.includes(UserRole.ADMINISTRATOR):
                 raise NeedsAdministrator

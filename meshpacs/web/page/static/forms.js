@@ -165,6 +165,7 @@ async function submit(form, submitter) {
   const fields = textFields(new FormData(form, submitter));
   fields.set("_shown", JSON.stringify(changedFields(form)));
   form.ariaBusy = "true";
+  document.querySelector(".confirmation")?.replaceChildren(); // it was about an earlier form
   form.querySelector(".form-message")?.remove();
   try {
     const sender = senders.get(form);

@@ -3,12 +3,14 @@
 // A part has `data-live` (the address of its content), and may have `data-every` (seconds between two
 // refreshes) and `data-at-once` (it was written without its content). The answer is the content, or any
 // HTML with an element of the part's id, which replaces the part and may end its refreshing. A redirect
-// is followed by the whole view. Each row needs an id, or a button with the focus becomes another row's.
+// is followed by the whole view, and after "No Content" the part stays as it is.
+// Each row needs an id, or a button with the focus becomes another row's.
 
 import { changedFields, hasUnsentText } from "./forms.js";
 import { ask, pageText, Refusal } from "./node_requests.js";
 import { Idiomorph } from "./vendor/idiomorph.js";
 
+const NO_CONTENT = 204;
 const TICK_MS = 250;
 const EVERY_S = 10;
 /** After this time without an answer a view says so, and keeps waiting. */
@@ -83,6 +85,7 @@ export function update(part, fresh) {
 async function loadHtml(part, background) {
   const response = await ask(part.dataset.live ?? "", background);
   if (response.redirected) return location.replace(response.url);
+  if (response.status === NO_CONTENT) return;
   const html = await response.text();
   const whole = part.id && new DOMParser().parseFromString(html, "text/html").getElementById(part.id);
   update(part, whole || html);

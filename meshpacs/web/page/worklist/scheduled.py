@@ -1,9 +1,11 @@
 """The view "Scheduled": the modality worklist with its progress and priors, and its form."""
 
+import hashlib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cached_property
+from urllib.parse import urlencode
 
 import trio
 from starlette.requests import Request
@@ -13,12 +15,13 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import short
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.structs import Frozen, asdict, replace
-from meshpacs.dataset.attributes import stripped_text, tag_of
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, stripped_text, tag_of
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.dicom.ae_registry import read_ae_registry
 from meshpacs.dicom.scp.modality_worklist import Worklist
 from meshpacs.dicom.scp.worklist_day import (
     PAGE_ROWS,
+    Day,
     Examination,
     as_study,
     find_scheduled,
@@ -51,6 +54,7 @@ from meshpacs.node.patients.views import Relation, Unsought
 from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
+from meshpacs.query.query import Query
 from meshpacs.typed.modalities import MODALITIES, unusual_modality
 from meshpacs.web.page.forms import Doubt, Form, day_in, read_form
 from meshpacs.web.page.match_decisions import after_rejection, decision_in
@@ -61,6 +65,9 @@ from meshpacs.web.users import UserRole
 
 PRIORS_SHOWN = 3
 """Maximum certain priors that are listed for an entry, and likewise for each possible patient."""
+
+PRIORS_S = 600
+"""An open view searches for priors again after this time, even if nothing has changed here."""
 
 DAYS_SHOWN = 7
 """Days with entries, from today on, that are offered."""
@@ -111,13 +118,17 @@ class ScheduledViews(Views):
     async def show(self, request: Request) -> Response:
         """Show the scheduled steps of one `day`, beginning at index `start`.
 
-        Steps without a date appear on every day.
+        Steps without a date appear on every day. The priors are searched at all clinics, so an open
+        view gets no content while its digest `seen` is the present one.
         """
         today = f"{datetime.now(UTC).astimezone():%Y%m%d}"
         asked = request.query_params
         day = day_in(asked.get("day", "")).replace("-", "") or today
         start = _start_in(asked)
         found = await read_day(self._worklist, self._node.performed_steps, day)
+        seen = await self._digest(day, found)
+        if asked.get("seen") == seen:
+            return Response(None, 204, HEADERS)
         of_day = found.examinations
         counts = found.counts
         names = self._node.names()
@@ -134,6 +145,7 @@ class ScheduledViews(Views):
             request,
             "scheduled.html",
             today=today,
+            refresh=urlencode({"day": asked.get("day", ""), "start": start, "seen": seen}),
             states=states,
             day=day,
             days=[(day, counts[day] + counts[""]) for day in sorted(offered)],
@@ -156,6 +168,16 @@ class ScheduledViews(Views):
             priors_shown=PRIORS_SHOWN,
             has_issuer=bool(self._node.patients.own_issuer),
         )
+
+    async def _digest(self, day: str, found: Day) -> str:
+        """A digest of all that this node knows of a day by itself. It also changes with time."""
+        context = self._node.context
+        returned = STUDY_INSTANCE_UID, tag_of("NumberOfStudyRelatedSeries")
+        query = Query(Level.STUDY, ((tag_of("StudyDate"), (day,)),), returned)
+        studies = await context.executor.read(context.archive.search, query)
+        series = [row.record for row in studies.rows]
+        state = day, found, series, context.revision.now(), context.clock.wall_s() // PRIORS_S
+        return hashlib.sha256(repr(state).encode()).hexdigest()[:24]
 
     async def _row(
         self, examination: Examination, timeline: Timeline, states: Mapping[str, ReportState]
@@ -379,12 +401,11 @@ def _values_in(fields: Mapping[str, str]) -> dict[str, str]:
 
 def _changed_by(form: Form, stored: Entry, texts: Texts) -> Entry:
     """An entry with the user's changes. Other values stay exact, such as a time's seconds."""
+    form.check(stored.patient_id)  # else one patient's order would go to another
     present = _fields_of(stored, texts)
     fields = form.merged(present)
     typed = _values_in(fields).items() - _values_in(present).items()
     entry = replace(stored, **dict(typed))
-    if "consent" in form or (entry.patient, entry.sex) != (stored.patient, stored.sex):
-        form.check(stored.patient_id)  # else one patient's data or consent would go to another
     return entry if entry.patient_id == stored.patient_id else replace(entry, issuer="")
 
 
