@@ -255,8 +255,9 @@ async def _start_dicom_parts(node: WholeNode, watchers: trio.Nursery) -> _DicomP
         credentials,
         lambda: config.config.commit_copies,
     )
-    workers = (*_process_workers(node), tls_keys.worker, *registry.workers, reporter.worker)
-    await watchers.start(node.context.workers.run, *workers)
+    callers = await node.dicom_callers.keep_in(home.dicom_callers)
+    workers = (tls_keys.worker, *registry.workers, callers, reporter.worker)
+    await watchers.start(node.context.workers.run, *_process_workers(node), *workers)
     await reporter.worker.catch_up()  # before a modality can repeat its request
     return _DicomParts(credentials, registry, reporter, CommitmentRequests())
 
@@ -303,6 +304,7 @@ def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -
         home.local_senders.exists,
     )
     node.context.checks.add(Report.HEALTH, access.problems)
+    node.context.checks.add(Report.BOTH, access.refused_devices, kind=ProblemKind.MODALITY)
     watchers.start_soon(run_prefetch, node, node.prefetch, worklist)
     return DicomServer(
         ScpContext(

@@ -84,7 +84,8 @@ STATUSES = (
       "again in a newer version, or the study was corrected meanwhile")),
     (RETRIEVE, s.PENDING, "sub-operations go on"),
     ("C-MOVE", s.MOVE_DESTINATION_UNKNOWN,
-     "the destination is unknown, has no port, or is listed or shared more than once"),
+     ("the destination is unknown, has no port, or is listed or shared more than once. The "
+      "caller's own title is served only at the caller's host")),
     *((MPPS, status, text[:-1].replace("The ", "the ")) for status, text in MPPS_STATUSES.items()),
     ("N-ACTION", s.SUCCESS, "the request is stored; the report follows"),
     ("N-ACTION", s.PROCESSING_FAILURE, "internal error"),

@@ -160,6 +160,9 @@ class HomeLayout:
     last_valid_aes = HomeFile(
         "dicom-aes.last-valid.toml", "the last valid registry", YES, ANEW, NONE
     )
+    dicom_callers = HomeFile(
+        "dicom-callers.json", "when each AE was last served or refused", NO, ANEW, NONE
+    )
     tls_key = HomeFile("dicom-tls/node.key", "the node's key for TLS", KEPT, FAILS, NONE)
     tls_chain = HomeFile("dicom-tls/node.pem", "the node's certificate chain", KEPT, FAILS, NONE)
     authority_key = HomeFile(

@@ -49,6 +49,7 @@ class ProblemKind(IntEnum):
     RUNS_TWICE = 35
     FORWARDING = 36
     RELAY = 37
+    MODALITY = 38
 
 
 SHARED_KINDS = frozenset((

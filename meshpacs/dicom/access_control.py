@@ -1,6 +1,7 @@
 """Decides which AE may open an association, and what it may do."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_ae_title, is_loopback
@@ -12,13 +13,21 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.dataset.uids import Service
-from meshpacs.dicom.ae_registry import AeRegistry
+from meshpacs.dicom.ae_activity import silent_entries
+from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe, move_command
 from meshpacs.dicom.local_accounts import Account
 from meshpacs.dicom.protocol import pdu
-from meshpacs.node.incoming.recent_callers import RecentCallers
+from meshpacs.node.core.checks import time_of
+from meshpacs.node.incoming.recent_callers import RecentCaller, RecentCallers
 
 MAX_REMEMBERED = 1024
 """Log entries that `RepeatFilter` remembers."""
+
+REPEATED = 3
+"""Rejections in a row from which a listed device is a problem."""
+
+NAMED_HOSTS = 3
+"""Addresses that a problem names."""
 
 
 class RepeatFilter(Mutable):
@@ -83,6 +92,85 @@ class AccessControl(Mutable):
                     command=self.command_that_allows(caller.title, caller.host, refused),
                 )
 
+    def refused_devices(self) -> Iterator[Problem]:
+        """Name the listed titles that keep being rejected, each once, whoever uses them."""
+        now_us = wall_us()
+        callers = self.recent.all()
+        trying: dict[str, list[RecentCaller]] = {}
+        for caller in callers:
+            if caller.keeps_trying(now_us):
+                trying.setdefault(caller.title, []).append(caller)
+        for title, rejected in trying.items():
+            # A title that was served while others used it has to be silent for a day. Otherwise a
+            # stranger could cause an alert in each pause of the device, from a new address.
+            first_us = max(min(caller.rejected_since_us for caller in rejected), now_us - DAY_US)
+            silent = partial(
+                silent_entries, title, entries=self.ae_registry.titled(title), callers=callers
+            )
+            refused = [
+                caller
+                for caller in rejected
+                if caller.rejections >= REPEATED
+                if self._is_device(caller, silent(min(caller.rejected_since_us, first_us)))
+            ]
+            if refused:
+                since_us = min(caller.rejected_since_us for caller in refused)
+                hosts = [caller.host for caller in refused]
+                yield Problem(
+                    Health.DEGRADED,
+                    "The AE {calling} keeps being refused: {n} times since {time}, from {hosts}.",
+                    self._remedy(refused, silent(since_us)),
+                ).format(
+                    calling=title,
+                    n=sum(caller.rejections for caller in refused),
+                    time=time_of(since_us, now_us),
+                    hosts=", ".join(hosts[:NAMED_HOSTS]) + (", …" if hosts[NAMED_HOSTS:] else ""),
+                )
+
+    def _is_device(self, caller: RecentCaller, silent: Sequence[RemoteAe]) -> bool:
+        """Whether a rejected caller may be a listed device, and would be rejected again."""
+        is_listed = bool(self.ae_registry.allows(caller.title, caller.host))
+        if caller.rejected == "address":
+            return not is_listed and bool(silent)
+        if caller.rejected == "called":
+            return is_listed and caller.detail not in self.own_titles()
+        return is_listed and caller.rejected == "other" and bool(caller.listed_as)
+
+    def _remedy(self, refused: Sequence[RecentCaller], silent: Sequence[RemoteAe]) -> str:
+        """The remedy for the rejected callers of one title. Its listed address comes first."""
+        caller = next((caller for caller in refused if caller.listed_as), refused[0])
+        if caller.rejected == "called":
+            return phrase(
+                "It calls another AE title. Enter {title} at the device.",
+                title=self.own_titles()[0],
+            )
+        if caller.rejected == "other":
+            return caller.detail
+        host = caller.host if len(refused) == 1 else "ADDRESS"
+        return self._address_remedy(caller.title, host, silent)
+
+    def _address_remedy(self, calling: str, host: str, silent: Sequence[RemoteAe]) -> str:
+        """The remedy for a listed title at another address. One of `silent` may be its entry."""
+        entries = self.ae_registry.titled(calling)
+        movable = [entry.host for entry in silent if entry.is_one_host]
+        if not movable:  # moving the entry of a network would shut its other devices out
+            services = dict.fromkeys(service for entry in silent for service in entry.services)
+            command = self.command_that_allows(calling, host, services)
+        elif len(entries) == 1:
+            command = move_command(calling, host)
+        else:
+            command = move_command(calling, host, movable[0] if len(movable) == 1 else "FORMER")
+        return phrase(
+            "It is listed at {listed}. If its address has changed, run `{command}`. Check the "
+            "address at the device first: any host can use this title, and would get its rights.",
+            listed=", ".join(entry.host for entry in silent),
+            command=command,
+        )
+
+    def listed_as(self, calling: str, host: str) -> tuple[str, ...]:
+        """The hosts of the entries that apply to a caller."""
+        return tuple(entry.host for entry in self.ae_registry.entries_for(calling, host))
+
     def command_that_allows(self, calling: str, host: str, services: Iterable[str]) -> str:
         """The shell command that additionally allows a caller these services."""
         entry = next(iter(self.ae_registry.entries_for(calling, host)), None)
@@ -104,6 +192,7 @@ class AccessControl(Mutable):
         """
         kind = "other"
         detail = ""
+        listed_as = self.listed_as(request.calling, host)
         if request.application_context != pdu.APPLICATION_CONTEXT:
             reject = pdu.APPLICATION_CONTEXT_NOT_SUPPORTED
             mend = "That system does not use the DICOM application context (PS3.7 A.2.1)."
@@ -128,16 +217,19 @@ class AccessControl(Mutable):
             )
         elif not self.services(request.calling, host, account):
             reject = pdu.CALLING_TITLE_NOT_RECOGNIZED
-            fault = self.ae_registry.fault
-            kind = "other" if fault else "unlisted"
-            mend = (
-                str(fault)
-                if fault
-                else f"meshpacs dicom ae add {quoting.quote(request.calling)} {host}"
-            )
+            entries = self.ae_registry.titled(request.calling)
+            if fault := self.ae_registry.fault:
+                mend = str(fault)
+            elif entries and not listed_as:
+                kind = "address"
+                mend = self._address_remedy(request.calling, host, entries)
+            else:
+                kind = "unlisted"
+                mend = self.command_that_allows(request.calling, host, ())
         else:
             return None
-        self.recent.note(request.calling, host, kind, mend if kind == "other" else detail)
+        detail = mend if kind == "other" else detail
+        self.recent.note(request.calling, host, kind, detail, listed_as=listed_as)
         why = pdu.describe_reject(reject)
         if self._logged.is_new(request.called, request.calling, host, why):
             log.warning(

@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from meshpacs.common import addresses
+from meshpacs.common import addresses, quoting
 from meshpacs.common.disk import locked, write_durably
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.file_watch import FileWatch
@@ -29,6 +29,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.uids import SYNTAX_KEYWORDS, syntax_uid
+from meshpacs.node.core.own_addresses import is_own_address
 from meshpacs.node.core.pending_changes import record_change
 
 POLL_S = 1.0
@@ -102,6 +103,11 @@ class RemoteAe(Frozen, forbid_unknown_fields=True):
     def address(self) -> str:
         """`host:port`, or the host alone if there is no port."""
         return addresses.write_address(self.host, self.port) if self.port else self.host
+
+    @property
+    def is_one_host(self) -> bool:
+        """Whether the entry names one host, and not a network or any address."""
+        return self.host != ANY_HOST and "/" not in self.host
 
     @property
     def is_workstation(self) -> bool:
@@ -250,27 +256,70 @@ def add_ae(
     return entry
 
 
+def move_ae(file: Path, title: str, host: str, former: str | None = None) -> RemoteAe:
+    """Give an AE's entry the address `HOST` or `HOST:PORT`, and return the new entry.
+
+    `former` is the entry's present host, if the title has several. An entry that the title has at
+    the new host is replaced, and only its port stays: it was added when the AE should have moved.
+
+    Raises:
+        LocalFault: the entry is not listed or ambiguous, a value is wrong, or the file cannot be
+            read.
+    """
+    name, port = _split_port(host)
+    with locked(file):
+        entries = read_ae_registry(file)
+        named = _named(entries, title, former)
+        old, *further = [entry for entry in named if entry.host != name] or named
+        if further:
+            raise LocalFault(
+                "{title} is listed at {hosts}.", "Choose the entry to move with --from HOST."
+            ).format(title=title, hosts=", ".join(entry.host for entry in (old, *further)))
+        replaced = [entry for entry in entries if (entry.title, entry.host) == (title, name)]
+        ports = (port, *(entry.port for entry in replaced), old.port)
+        moved = replace(old, host=name, port=next(filter(None, ports), 0))
+        check_entry(moved, phrase("The new AE"))
+        gone = (old, *replaced)
+        write_ae_registry(file, [*(entry for entry in entries if entry not in gone), moved])
+    before = [credential for entry in gone for credential in entry.credentials]
+    detail = f"AE {title} moved from {old.host} to {name}"
+    record_change(file.parent, detail, before, moved.credentials)
+    return moved
+
+
+def move_command(title: str, host: str, former: str | None = None) -> str:
+    """The shell command for `move_ae`."""
+    words = [title, host] if former is None else [title, host, "--from", former]
+    return f"meshpacs dicom ae move {quoting.join(words)}"
+
+
 def remove_ae(file: Path, title: str, host: str | None = None) -> tuple[RemoteAe, ...]:
     """Remove an AE from the list, or only its entry with this host. Return the removed entries.
 
     Raises:
         LocalFault: it is not listed, or the file cannot be read.
     """
-    wanted = None if host is None else addresses.plain_host(host)
     with locked(file):
         entries = read_ae_registry(file)
-        removed = tuple(
-            entry for entry in entries if entry.title == title and wanted in (None, entry.host)
-        )
-        if not removed:
-            at_host = "" if host is None else phrase(" at {host}", host=host)
-            raise LocalFault(
-                "No AE {title!r}{at_host} is listed.", "`meshpacs dicom ae list` shows the list."
-            ).format(title=title, at_host=at_host)
+        removed = _named(entries, title, host)
         write_ae_registry(file, [entry for entry in entries if entry not in removed])
     for entry in removed:
         record_change(file.parent, f"AE {title} at {entry.host} removed", entry.credentials)
     return removed
+
+
+def _named(entries: Iterable[RemoteAe], title: str, host: str | None) -> tuple[RemoteAe, ...]:
+    """The entries with this title, and this host if one is given. Raises LocalFault for none."""
+    wanted = None if host is None else addresses.plain_host(host)
+    named = tuple(
+        entry for entry in entries if entry.title == title and wanted in (None, entry.host)
+    )
+    if not named:
+        at_host = "" if host is None else phrase(" at {host}", host=host)
+        raise LocalFault(
+            "No AE {title!r}{at_host} is listed.", "`meshpacs dicom ae list` shows the list."
+        ).format(title=title, at_host=at_host)
+    return named
 
 
 def withdraw_ae_rights(file: Path, is_removed: Callable[[str], bool]) -> bool:
@@ -341,7 +390,7 @@ def check_entry(entry: RemoteAe, where: str) -> None:
             "Give the port at which it listens, or do not share it.",
         )
     if entry.host == ANY_HOST or _network(entry.host) is not None:
-        if entry.port and (entry.host == ANY_HOST or "/" in entry.host):
+        if entry.port and not entry.is_one_host:
             raise invalid(
                 phrase("nothing can be sent to {host}.", host=entry.host),
                 "Give the address of the AE, or no port.",
@@ -489,11 +538,13 @@ class AeRegistry:
                     "ae_host_unknown", host=name, mend="The node keeps trying to resolve it."
                 )
 
+    def titled(self, title: str) -> tuple[RemoteAe, ...]:
+        """Entries with this title, at whichever host."""
+        return tuple(entry for entry in self._entries if entry.title == title)
+
     def entries_for(self, title: str, host: str) -> tuple[RemoteAe, ...]:
         """Entries that apply to a caller with this title and address."""
-        return tuple(
-            entry for entry in self._entries if entry.title == title and self._applies(entry, host)
-        )
+        return tuple(entry for entry in self.titled(title) if self._applies(entry, host))
 
     def allows(self, title: str, host: str) -> frozenset[str]:
         """Services that this caller may use; none if no entry applies to it."""
@@ -501,7 +552,7 @@ class AeRegistry:
 
     def may_reject(self, title: str) -> bool:
         """Whether this AE title may reject any instance, from whichever listed host it calls."""
-        entries = [entry for entry in self._entries if entry.title == title]
+        entries = self.titled(title)
         return bool(entries) and all(entry.may_reject for entry in entries)
 
     def has_local_ids(self, title: str, host: str) -> bool:
@@ -521,6 +572,28 @@ class AeRegistry:
         one.
         """
         return tuple(entry for entry in self._entries if entry.title == title and entry.port)
+
+    def own_destination(self, title: str, host: str) -> tuple[RemoteAe, ...]:
+        """As `destination`, for a caller that retrieves to its own title: only at its own host.
+
+        If the port is listed only for another address, the caller may have both, or another host
+        may have that one by now. Sending to the caller's address is right in either case. But an
+        entry for a whole network must not turn its right to move into a right to receive.
+        """
+        listed = self.destination(title)
+        if here := tuple(entry for entry in listed if self._is_at(entry, host)):
+            return here
+        own = self.entries_for(title, host)
+        if own and not any(entry.is_one_host or "get" in entry.services for entry in own):
+            return ()
+        return tuple({entry.port: replace(entry, host=host) for entry in listed}.values())
+
+    def _is_at(self, entry: RemoteAe, host: str) -> bool:
+        """Whether an entry names the host that calls from this address."""
+        if self._applies(entry, host):
+            return True
+        listed = self._addresses.get(entry.host) or (entry.host,)
+        return is_own_address(host) and any(map(is_own_address, listed))
 
     def shared(self) -> tuple[str, ...]:
         """Sorted titles of the destinations that other members may have this node send to."""

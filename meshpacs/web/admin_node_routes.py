@@ -30,6 +30,7 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.delivery import DeliveryService
+from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.local_ids.id_search import IdSearch, Listed
 from meshpacs.node.patients.shared_ids import SharedIds
 from meshpacs.node.search.study_search import find_text
@@ -51,6 +52,7 @@ BUDGET_S = 30.0
 
 
 ROUTES = Routes()
+ROUTES.call("GET /v1/callers", "dicom_callers", RecentCallers.all, "callers")
 ROUTES.call("GET /v1/destinations", "delivery", DeliveryService.shared, "shared")
 ROUTES.call("POST /v1/destinations/check", "delivery", DeliveryService.check)
 

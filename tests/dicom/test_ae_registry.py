@@ -300,8 +300,13 @@ def test_a_rejection_is_logged_once_with_the_command_that_admits_the_caller(
         other = replace(REQUEST, called="X")
         assert access.rejection_of(other, "192.0.2.7") is CALLED_TITLE_NOT_RECOGNIZED
         access.rejection_of(replace(REQUEST, calling="$(id) ;X"), "192.0.2.8")
+    moved = (
+        "It is listed at 192.0.2.7. If its address has changed, run `meshpacs dicom ae move CT1 "
+        "192.0.2.8`. Check the address at the device first: any host can use this title, and would "
+        "get its rights."
+    )
     assert [(line["host"], line["mend"]) for line in logs] == [
-        ("192.0.2.8", "meshpacs dicom ae add CT1 192.0.2.8"),
+        ("192.0.2.8", moved),
         ("192.0.2.7", "Call MESHPACS there, or set dicom.ae_titles here."),
         ("192.0.2.8", "meshpacs dicom ae add '$(id) ;X' 192.0.2.8"),
     ]

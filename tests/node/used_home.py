@@ -12,6 +12,7 @@ from meshpacs.features.reports.views import DraftView
 from meshpacs.node.backup.backup import back_up, save_key
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
+from meshpacs.node.incoming.recent_callers import callers_file
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.node.worklist.practice_store import Source
@@ -111,6 +112,8 @@ async def _use_parts_of_the_daemon(node):
     service, home = node.service, node.home
     write_ae_registry(home.ae_registry_file, (RemoteAe("CT1", "127.0.0.1"),))
     await AeRegistry(home.ae_registry_file).refresh()
+    service.dicom_callers.note("CT1", "127.0.0.1")
+    await service.dicom_callers._save(callers_file(home.dicom_callers))
     await service.history._write()
     service.prefetch._stored.kept.add(STUDY)
     await service.prefetch._save()

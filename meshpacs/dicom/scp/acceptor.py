@@ -135,9 +135,16 @@ async def serve_association(
         scp.issuer,
         tuple(sorted(service.value for service in refused if service and service not in allowed)),
     )
-    scp.access_control.recent.note(
-        request.calling, host, services=association.refused, classes=tuple(unknown)
+    recent = scp.access_control.recent
+    recent.note(
+        request.calling,
+        host,
+        services=association.refused,
+        classes=tuple(unknown),
+        listed_as=scp.access_control.listed_as(request.calling, host),
     )
+    if association.refused and not agreement.contexts:
+        recent.note_refusal(request.calling, host, "service")
     await connection.accept(answer)
     await _Dispatcher(scp, association).run()
 
@@ -246,7 +253,7 @@ class _Dispatcher:
                 await association.connection.send(context.id, response)
             case messages.StoreRequest() as request, Service.STORE:
                 await self._end_of_operation()
-                await self._store_service.serve(context, request)
+                await self._store(context, request)
             case messages.FindRequest() as request, Service.FIND:
                 await self._start(context, request, serve_find)
             case (
@@ -294,6 +301,21 @@ class _Dispatcher:
                 await self._refuse(context, request)
             case _:
                 raise _unrequested()
+
+    async def _store(self, context: Context, request: messages.StoreRequest) -> None:
+        """Store an instance and those that follow directly, and note them once for the caller."""
+        association = self._association
+        recent = self._scp.access_control.recent
+        counts = association.counts
+        stored = counts["stored"]
+        not_stored = counts["not_stored"]
+        try:
+            await self._store_service.serve(context, request)
+        finally:
+            if counts["stored"] > stored:
+                recent.note_study(association.calling_title, association.host)
+            if counts["not_stored"] > not_stored:
+                recent.note_refusal(association.calling_title, association.host, "image")
 
     async def _end_of_operation(self) -> None:
         """Wait until the last operation has ended."""

@@ -329,10 +329,14 @@ class _Move(_Retrieval[messages.MoveRequest]):
     """Sends to an entry of the AE registry, or to a destination that another member shares."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
-        node_service = self._association.node_service
+        association = self._association
+        node_service = association.node_service
+        registry = association.ae_registry
         title = self._request.destination
-        known = self._association.ae_registry.destination(title)
-        members = () if known else node_service.delivery.sharers(title)
+        is_own = title == association.calling_title
+        host = association.host
+        known = registry.own_destination(title, host) if is_own else registry.destination(title)
+        members = () if known or is_own else node_service.delivery.sharers(title)
         if len(known) == 1:
             with sending_to(title):
                 await self._send_to(known[0], selected)
@@ -341,15 +345,18 @@ class _Move(_Retrieval[messages.MoveRequest]):
                 await self._send_through(members[0], selected)
         else:
             names = node_service.names()
+            address = (f"[{host}]" if ":" in host else host) if is_own else "HOST"
             log.warning(
                 "dicom_move_destination_unknown",
                 destination=title,
-                calling=self._association.calling_title,
+                calling=association.calling_title,
                 candidates=[entry.address for entry in known]
                 + [f"through {names.get(member, member.hex())}" for member in members],
-                mend=f"meshpacs dicom ae add {quoting.quote(title)} HOST:PORT",
+                mend=f"meshpacs dicom ae add {quoting.quote(title)} {address}:PORT",
             )
             comment = f"{len(known) + len(members)} AEs have this title."
+            if is_own and not known:
+                comment = "No port is listed for this title at your address."
             raise RetrievalFailed(statuses.MOVE_DESTINATION_UNKNOWN, comment)
 
     async def _send_to(self, known: RemoteAe, selected: RetrieveIdentifier) -> None:

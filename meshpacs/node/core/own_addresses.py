@@ -64,6 +64,18 @@ def _interface_addresses() -> tuple[str, ...]:
     )
 
 
+def is_own_address(host: str) -> bool:
+    """Whether an IP address is a loopback address, or one of this host's interfaces."""
+    import ifaddr
+
+    if is_loopback(host):
+        return True
+    with suppress(OSError):
+        listed = (address.ip for adapter in ifaddr.get_adapters() for address in adapter.ips)
+        return host.partition("%")[0] in {ip if isinstance(ip, str) else ip[0] for ip in listed}
+    return False
+
+
 def advertised(listening: Sequence[str], configured: Sequence[str]) -> tuple[str, ...]:
     """Addresses that other members connect to: the configured ones, else the listening ones."""
     if configured:

@@ -116,6 +116,11 @@ WORDS: dict[int, KindWords] = {
         phrase("Messages of the practice software are refused or cannot be read."),
         phrase("Check its HL7 or GDT connection. `meshpacs health` has the details."),
     ),
+    ProblemKind.MODALITY: KindWords(
+        phrase("modality refused"),
+        phrase("A listed modality or workstation keeps being refused."),
+        phrase("`meshpacs health` names it, with its remedy."),
+    ),
     ProblemKind.WORKLIST: KindWords(
         phrase("worklist"),
         phrase("Modalities do not get the whole worklist."),

@@ -22,6 +22,7 @@ from meshpacs.dataset.uids import (
     STUDY_ROOT_GET,
     STUDY_ROOT_MOVE,
 )
+from meshpacs.dicom import ae_registry
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.dicom.protocol.identifiers import write_request_identifier
 from meshpacs.dicom.protocol.messages import (
@@ -390,6 +391,24 @@ async def test_an_unknown_or_ambiguous_destination_is_a801() -> None:
         for title in ("NONE", "TWO"):
             assert (await move(requestor, title)).end.status == 0xA801
     assert not holder.asked  # the mesh is not searched
+
+
+async def test_a_move_to_the_callers_own_title_never_goes_to_another_host(monkeypatch) -> None:
+    monkeypatch.setattr(ae_registry, "is_own_address", lambda _: False)
+    holder, receiver = node_with(2, 3), FakeNodeService()
+    async with running_server(receiver, "TEST", "MESHPACS") as caller:
+        registry = FakeAeRegistry(RemoteAe("TEST", "127.0.0.9", caller.port))
+        async with connected(holder, ae_registry=registry, pairs=MOVE_PAIRS) as requestor:
+            assert (await move(requestor, "TEST")).end.status == 0
+    assert len(receiver.arrived) == 2
+
+
+async def test_a_move_to_the_callers_own_title_is_not_passed_to_a_clinic(monkeypatch) -> None:
+    holder = node_with(1)
+    monkeypatch.setattr(holder.delivery, "sharers", lambda _: (bytes(32),))
+    async with connected(holder, pairs=MOVE_PAIRS) as requestor:
+        assert (await move(requestor, "TEST")).end.status == 0xA801
+    assert not holder.asked
 
 
 async def test_an_unreachable_or_refusing_destination_is_a702_and_named() -> None:

@@ -7,9 +7,10 @@ from unittest.mock import Mock
 import pytest
 
 from meshpacs.common.errors import Unavailable
+from meshpacs.common.structs import replace
 from meshpacs.dicom import x509_certificates
 from meshpacs.dicom.access_control import AccessControl
-from meshpacs.dicom.ae_registry import AeRegistry, read_ae_registry
+from meshpacs.dicom.ae_registry import AeRegistry, add_ae, read_ae_registry
 from meshpacs.dicom.protocol.pdu import APPLICATION_CONTEXT
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.config import SETTINGS
@@ -273,6 +274,22 @@ async def test_a_refused_caller_is_offered_for_approval(browser):
     Request.called = "PACS"
     control.rejection_of(Request, "192.0.2.7")
     assert b"has called the AE title PACS" in (await browser.get("/setup/modality")).body
+
+
+async def test_a_listed_title_at_another_address_is_offered_a_move(browser):
+    file = browser.home.ae_registry_file
+    before = add_ae(file, "WS1", "192.0.2.7:104", services=("move",), online=True)
+    callers = browser.node.dicom_callers
+    callers.note("WS1", "192.0.2.8", "address")
+    page = (await browser.get("/machines")).body.decode()
+    assert "Move here from 192.0.2.7" in page
+    assert "called from 192.0.2.8" in page
+    callers.note("WS1", "192.0.2.7")
+    page = (await browser.get("/machines")).body.decode()
+    assert ("Move here" in page, "probably another device" in page) == (False, True)
+    form = {"title": "WS1", "host": "192.0.2.8", "former": "192.0.2.7"}
+    assert (await browser.post("/machines/move", form)).status == 303
+    assert read_ae_registry(file) == (replace(before, host="192.0.2.8"),)
 
 
 async def test_only_administrators_reach_these_views(browser):

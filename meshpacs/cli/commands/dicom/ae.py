@@ -3,19 +3,25 @@
 The commands write the file themselves; a running node applies a change within two seconds.
 """
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from meshpacs.admin_client.transport import Client, NodeNotRunning
+from meshpacs.admin_client.wording import clock
 from meshpacs.cli.commands.dicom.remote_ae import shared_by_others
 from meshpacs.cli.node_command import Answer, Output, home_command
+from meshpacs.cli.output import warning
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import WORDS
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
+    from meshpacs.dicom.ae_activity import AeActivity
     from meshpacs.dicom.ae_registry import RemoteAe
+    from meshpacs.node.incoming.recent_callers import RecentCaller
 
 
 FLAGS = {
@@ -27,6 +33,16 @@ FLAGS = {
     "local_ids": "local IDs",
 }
 """Options of an entry that are on or off, and how `list` shows them."""
+
+REFUSALS = {
+    "unlisted": "not listed at {host}",
+    "address": "called from {host}",
+    "called": "wrong called AE title, from {host}",
+    "other": "connection from {host}",
+    "service": "service not allowed",
+    "image": "image not stored",
+}
+"""How `list` shows each value of `RecentCaller.refusal`."""
 
 
 @click.group()
@@ -91,9 +107,35 @@ def add(title: str, host: str, home: Home, **options: Any) -> Output:
     its port and its options, and gets the new ones in addition. To take a right away, remove the AE
     first.
     """
-    from meshpacs.dicom.ae_registry import add_ae
+    from meshpacs.dicom.ae_registry import add_ae, move_command, read_ae_registry
 
+    before = [other for other in read_ae_registry(home.ae_registry_file) if other.title == title]
     entry = add_ae(home.ae_registry_file, title, host, **options)
+    if before and all(other.host != entry.host for other in before):
+        words = f"{title} is also listed at {', '.join(other.address for other in before)}."
+        if entry.is_one_host and any(other.is_one_host for other in before):
+            command = move_command(title, entry.host, "FORMER" if before[1:] else None)
+            words += f" If the device has moved, run `{command}`, which keeps its port and options."
+        yield warning(words)
+    yield from _answer([entry], home)
+
+
+@home_command(ae)
+@click.argument("title")
+@click.argument("host", metavar="HOST[:PORT]")
+@click.option(
+    "--from", "former", metavar="HOST", help="The entry to move, if the title has several."
+)
+def move(title: str, host: str, former: str | None, home: Home) -> Output:
+    """Give a listed AE a new address. It keeps its services, its port and its options.
+
+    The former address can no longer connect. If the title is already listed at HOST, the moved
+    entry replaces that one, and takes its port.
+    """
+    from meshpacs.dicom.ae_registry import move_ae
+
+    entry = move_ae(home.ae_registry_file, title, host, former)
+    yield "Moved:"
     yield from _answer([entry], home)
 
 
@@ -111,24 +153,48 @@ def remove(title: str, host: str | None, home: Home) -> Output:
 
 @home_command(ae, "list")
 def list_(home: Home) -> Output:
-    """Show the list, and the AEs that other clinics share."""
+    """Show each AE with its last contact, study and refusal, and those that other clinics share."""
+    from meshpacs.dicom.ae_activity import activity_of
     from meshpacs.dicom.ae_registry import read_ae_registry
 
     entries = read_ae_registry(home.ae_registry_file)
     shared = shared_by_others(home)
-    yield from _answer(entries, home, shared=shared)
-    if not entries:
+    callers = _callers(home)
+    activities = [activity_of(entry, entries, callers) for entry in entries]
+    yield from _answer(entries, home, shared=shared, activities=activities)
+    if entries:
+        yield ""
+        yield _activity_table(entries, activities)
+    else:
         yield "No AE is listed here. Add one with `meshpacs dicom ae add TITLE HOST`."
 
 
+def _callers(home: Home) -> tuple["RecentCaller", ...]:
+    """The recent callers of the running node, or those that it has saved."""
+    from meshpacs.node.core.view_json import from_json
+    from meshpacs.node.incoming.recent_callers import RecentCaller, callers_file
+
+    try:
+        return from_json(tuple[RecentCaller, ...], Client(home).get("/v1/callers")["callers"])
+    except NodeNotRunning:
+        return callers_file(home.dicom_callers).read()
+
+
 def _answer(
-    entries: Iterable["RemoteAe"], home: Home, *, shared: list[dict[str, str]] | None = None
+    entries: Sequence["RemoteAe"],
+    home: Home,
+    *,
+    shared: list[dict[str, str]] | None = None,
+    activities: Sequence["AeActivity"] = (),
 ) -> Output:
+    """`activities` is empty, or has one for each entry."""
+    from meshpacs.common.structs import asdict
+
     keys = ("title", "host", "port", "services", "tls", "prefer", *FLAGS)
-    document = {
-        "file": str(home.ae_registry_file),
-        "ae": [{key: getattr(entry, key) for key in keys} for entry in entries],
-    }
+    listed = [{key: getattr(entry, key) for key in keys} for entry in entries]
+    for row, last in zip(listed, activities, strict=False):
+        row.update(asdict(last))
+    document = {"file": str(home.ae_registry_file), "ae": listed}
     yield Answer(document if shared is None else {**document, "shared": shared})
     listing = Table("AE title", "Address", "Services and options")
     for entry in entries:
@@ -139,3 +205,17 @@ def _answer(
     for destination in shared or ():
         listing.add_row(destination["title"], f"reached through {destination['name']}", "")
     yield listing
+
+
+def _activity_table(entries: Sequence["RemoteAe"], activities: Sequence["AeActivity"]) -> Table:
+    """A table of its own, because six columns do not fit a terminal."""
+    titles = Counter(entry.title for entry in entries)
+    table = Table("AE title", "Last contact", "Last study", "Last refusal")
+    for entry, last in zip(entries, activities, strict=True):
+        name = entry.title if titles[entry.title] == 1 else f"{entry.title} at {entry.host}"
+        times_us = last.last_contact_us, last.last_study_us, last.last_refusal_us
+        contact, study, refusal = (clock(at_us) if at_us else "–" for at_us in times_us)
+        if why := REFUSALS.get(last.refused_why):
+            refusal += f"\n{why.format(host=last.refused_host)}"
+        table.add_row(name, contact, study, refusal)
+    return table

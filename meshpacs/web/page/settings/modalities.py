@@ -8,8 +8,17 @@ from starlette.responses import Response
 
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.limits import MAX_RECENT_CALLERS
 from meshpacs.dataset.dates import DAY_US
-from meshpacs.dicom.ae_registry import SERVICES, RemoteAe, add_ae, read_ae_registry, remove_ae
+from meshpacs.dicom.ae_activity import activity_of, silent_entries
+from meshpacs.dicom.ae_registry import (
+    SERVICES,
+    RemoteAe,
+    add_ae,
+    move_ae,
+    read_ae_registry,
+    remove_ae,
+)
 from meshpacs.dicom.scu.c_echo import measure_echo
 from meshpacs.dicom.scu.requestor import AeEndpoint, endpoint_of
 from meshpacs.dicom.tls_key_store import read_credentials
@@ -76,17 +85,24 @@ class ModalityViews(Views):
             for server in ("dicom", "dicom_tls")
             for address in advertised(running.get(server, ()), ()) or running.get(server, ())
         ]
+        callers = self._node.dicom_callers.all()
         return self._writer.page(
             request,
             template,
             status=200,
             aes=aes,
+            activity=partial(activity_of, entries=aes, callers=callers),
             titles=context.config.config.ae_titles,
             addresses=addresses,
             is_local=all(is_loopback(host) for host, _, _ in addresses),
             callers=[
-                (caller, _is_approved(caller, aes), _entry(aes, caller.title, caller.host))
-                for caller in self._node.dicom_callers.all()
+                (
+                    caller,
+                    _is_approved(caller, aes),
+                    _entry(aes, caller.title, caller.host),
+                    silent_entries(caller.title, caller.rejected_since_us, aes, callers),
+                )
+                for caller in callers[:MAX_RECENT_CALLERS]
             ],
             **({"step": 0} | values),
         )
@@ -105,6 +121,21 @@ class ModalityViews(Views):
         if "setup" in form:  # its list of callers confirms the approval
             return redirect(request, LAST_STEP)
         return done(request, "/machines", "modalities.added", title=title)
+
+    @post("/machines/move", UserRole.ADMINISTRATOR)
+    async def move(self, request: Request) -> Response:
+        """Move an entry to the address from which its title was refused."""
+        form = await read_form(request)
+        title = form.get("title", "")
+        host = form.get("host", "")
+        former = form.get("former", "")
+        file = self._node.context.home.ae_registry_file
+        aes = await trio.to_thread.run_sync(read_ae_registry, file)
+        form.check((_entry(aes, title, former), _entry(aes, title, host)))
+        await trio.to_thread.run_sync(move_ae, file, title, host, former)
+        if "setup" in form:
+            return redirect(request, LAST_STEP)
+        return done(request, "/machines", "modalities.moved", title=title, host=host)
 
     @post("/machines", UserRole.ADMINISTRATOR, Effect.ADDS)
     async def add(self, request: Request) -> Response:
@@ -196,7 +227,7 @@ async def count_unapproved(node: WholeNode) -> int:
     """Count the unlisted AEs that have called within a day. One that gives up drops out."""
     since_us = node.context.clock.wall() - DAY_US
     recent = (caller for caller in node.dicom_callers.all() if caller.at_us > since_us)
-    if not (unlisted := [caller for caller in recent if caller.rejected == "unlisted"]):
+    if not (unlisted := [caller for caller in recent if caller.lacks_entry]):
         return 0
     aes = await trio.to_thread.run_sync(read_ae_registry, node.context.home.ae_registry_file)
     return sum(not _is_approved(caller, aes) for caller in unlisted)
@@ -204,7 +235,7 @@ async def count_unapproved(node: WholeNode) -> int:
 
 def _is_approved(caller: RecentCaller, aes: tuple[RemoteAe, ...]) -> bool:
     """Whether the registry now allows the association or services that a caller was refused."""
-    return (caller.rejected == "unlisted" or bool(caller.refused_services)) and any(
+    return (caller.lacks_entry or bool(caller.refused_services)) and any(
         (ae.title, ae.host) == (caller.title, caller.host)
         and set(caller.refused_services) <= set(ae.services)
         for ae in aes

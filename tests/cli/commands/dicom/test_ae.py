@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.dicom.ae_registry import SERVICES, RemoteAe, read_ae_registry
 from testbed.nodes import free_ports
 from tests.cli.installed_program import ANYWHERE, meshpacs, up
@@ -218,6 +219,50 @@ def test_options_of_an_entry_are_stored_listed_and_kept_until_it_is_removed(home
     refused = meshpacs(home, "dicom", "ae", "add", "CT1", "192.0.2.7", "--shared")
     assert refused.code == 2
     assert "without a port" in refused.err
+
+
+def test_a_second_entry_of_a_title_is_pointed_out_and_a_move_replaces_it(home: Path) -> None:
+    file = home / "dicom-aes.toml"
+    ae(home, "add", "VIEWER", "192.0.2.20:104", "--service", "move", "--online", "--tls")
+    (before,) = read_ae_registry(file)
+    added = meshpacs(home, "dicom", "ae", "add", "VIEWER", "192.0.2.21", "--json")
+    assert "also listed at 192.0.2.20" in added.err
+    assert "ae move VIEWER 192.0.2.21" in " ".join(added.err.split())
+    assert not meshpacs(home, "dicom", "ae", "add", "VIEWER", "192.0.2.21", "--online").err
+    assert "--from HOST" in meshpacs(home, "dicom", "ae", "move", "VIEWER", "192.0.2.22").err
+    assert "192.0.2.21:104 over TLS" in ae(home, "move", "VIEWER", "192.0.2.21")
+    assert read_ae_registry(file) == (replace(before, host="192.0.2.21"),)
+    ae(home, "move", "VIEWER", "192.0.2.21:105")
+    for wrong in (("VIEWER", "*"), ("NONE", "192.0.2.9"), ("VIEWER", "h", "--from", "192.0.2.20")):
+        assert meshpacs(home, "dicom", "ae", "move", *wrong).code == 2
+    assert read_ae_registry(file) == (replace(before, host="192.0.2.21", port=105),)
+
+
+@pytest.mark.expensive
+def test_the_last_contact_study_and_refusal_outlast_the_node(home: Path, tmp_path: Path) -> None:
+    def listed() -> dict:
+        return meshpacs(home, "dicom", "ae", "list", "--json").json["ae"][0]
+
+    (image := tmp_path / "1.dcm").write_bytes(instance(1))
+    ae(home, "add", "CT1", "localhost")
+    registry = (home / "dicom-aes.toml").read_bytes()
+    assert listed()["last_contact_us"] == 0
+    with up(home) as node:
+        (address,) = node.ready["dicom"]
+        meshpacs(home, "dicom", "store", f"MESHPACS@{address}", str(image), "--calling", "CT1")
+        for _ in range(3):
+            meshpacs(home, "dicom", "echo", f"WRONG@{address}", "--calling", "CT1")
+        last = listed()
+        assert 0 < last["last_study_us"] == last["last_contact_us"] < last["last_refusal_us"]
+        assert meshpacs(home, "down").code == 0
+    assert listed() == last
+    assert "wrong called AE title" in ae(home, "list")
+    with up(home) as node:
+        assert listed() == last
+        assert "CT1 keeps being refused" in meshpacs(home, "health").out
+        meshpacs(home, "dicom", "echo", f"MESHPACS@{node.ready['dicom'][0]}", "--calling", "CT1")
+        assert "CT1" not in meshpacs(home, "health").out
+    assert (home / "dicom-aes.toml").read_bytes() == registry
 
 
 def test_shared_aes_are_listed_only_while_the_node_is_running(home: Path) -> None:

@@ -241,6 +241,12 @@ def test_callers_appear_beside_the_focus_and_are_approved(clinics, home, page):
     walk(page, "/machines/approve", approving("WS1", "[value*=find]"), second_tab=REFUSED)
     aes = {ae.title: ae.is_workstation for ae in read_ae_registry(home.ae_registry_file)}
     assert (aes["CT1"], aes["WS1"]) == (False, True)
+    add_ae(home.ae_registry_file, "US1", "127.0.0.9:104")
+    call("US1")
+    moving = filling("/machines", "/machines/move", {}, within="li:has([value=US1])")
+    walk(page, "/machines/move", moving, second_tab=REFUSED, asks=True)
+    (moved,) = (ae for ae in read_ae_registry(home.ae_registry_file) if ae.title == "US1")
+    assert moved.address == "127.0.0.1:104"
 
 
 @pytest.mark.release

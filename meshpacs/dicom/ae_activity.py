@@ -1,0 +1,68 @@
+"""What the recent callers say about the entries of the AE registry.
+
+Any host can call with a listed title. So a caller at another address may be the device after a
+change of its address, a second device, or a stranger. The one evidence that the node has is whether
+the entry's own address has been served since.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from meshpacs.common.ids import Micros
+from meshpacs.common.structs import Frozen
+from meshpacs.dicom.ae_registry import RemoteAe
+from meshpacs.node.incoming.recent_callers import RecentCaller
+
+
+class AeActivity(Frozen):
+    """The last events of one entry. A time is 0 if none is known."""
+
+    last_contact_us: Micros
+    """When the AE was last served."""
+    last_study_us: Micros
+    last_refusal_us: Micros
+    refused_host: str
+    refused_why: str
+    """A value of `RecentCaller.refusal`."""
+
+
+def activity_of(
+    entry: RemoteAe, entries: Iterable[RemoteAe], callers: Iterable[RecentCaller]
+) -> AeActivity:
+    """The activity of one of the `entries`.
+
+    Callers with its title and without an entry count too: their refusals always, and the rest only
+    until the entry has its own. So a device keeps its history when its entry is moved.
+    """
+    namesakes = [other for other in entries if other.title == entry.title]
+    titled = [caller for caller in callers if caller.title == entry.title]
+    own = [caller for caller in titled if _is_of(caller, entry)]
+    strays = [caller for caller in titled if not any(_is_of(caller, ae) for ae in namesakes)]
+    nobody = RecentCaller(entry.title, "")
+    refused = max((nobody, *own, *strays), key=lambda caller: caller.refusal_us)
+    return AeActivity(
+        _last(caller.served_us for caller in own) or _last(caller.served_us for caller in strays),
+        _last(caller.study_us for caller in own) or _last(caller.study_us for caller in strays),
+        refused.refusal_us,
+        refused.host,
+        refused.refusal,
+    )
+
+
+def silent_entries(
+    title: str, since_us: Micros, entries: Iterable[RemoteAe], callers: Sequence[RecentCaller]
+) -> list[RemoteAe]:
+    """The entries of a title that have not been served since a time."""
+    served = [caller for caller in callers if caller.title == title and caller.served_us > since_us]
+    return [
+        entry
+        for entry in entries
+        if entry.title == title and not any(_is_of(caller, entry) for caller in served)
+    ]
+
+
+def _is_of(caller: RecentCaller, entry: RemoteAe) -> bool:
+    return entry.host == caller.host or entry.host in caller.listed_as
+
+
+def _last(times_us: Iterable[Micros]) -> Micros:
+    return max(times_us, default=0)
