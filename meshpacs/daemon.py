@@ -44,7 +44,6 @@ from meshpacs.dicom.server import DicomServer
 from meshpacs.features.migration.set_up import run_migrations
 from meshpacs.features.prefetch.set_up import run_prefetch
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.core.checks import Report
 from meshpacs.node.core.config import WEB_LISTEN, Config
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import FIELDS, ConfigFile
@@ -293,7 +292,7 @@ def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -
     config = node.context.config
     worklist = Worklist.of(home, config.config)
     node.orders.in_worklist_folder = partial(scheduled_studies, worklist)
-    add_check = partial(node.context.checks.add, Report.BOTH, in_thread=True)
+    add_check = partial(node.context.checks.add, in_thread=True)
     add_check(partial(_key_problems, home, config), kind=ProblemKind.CERTIFICATE)
     add_check(parts.registry.problems, kind=ProblemKind.CONFIG)
     add_check(worklist.problems, kind=ProblemKind.WORKLIST)
@@ -303,8 +302,8 @@ def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -
         node.dicom_callers,
         home.local_senders.exists,
     )
-    node.context.checks.add(Report.HEALTH, access.problems)
-    node.context.checks.add(Report.BOTH, access.refused_devices, kind=ProblemKind.MODALITY)
+    node.context.checks.add(access.problems)
+    node.context.checks.add(access.refused_devices, kind=ProblemKind.MODALITY)
     watchers.start_soon(run_prefetch, node, node.prefetch, worklist)
     return DicomServer(
         ScpContext(
@@ -340,7 +339,7 @@ def _web_callers(node: WholeNode, sessions: Sessions) -> Callers:
     config = node.context.config
     tokens = TokenFile(home.tokens_file)
     users = UserFile(home.users_file)
-    node.context.checks.add(Report.HEALTH, tokens.problems, users.problems)
+    node.context.checks.add(tokens.problems, users.problems)
     callers = Callers(tokens, users, node.node, lambda: config.config, node.audit)
     callers.sessions = sessions
     return callers

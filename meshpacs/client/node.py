@@ -301,7 +301,8 @@ def _prior(view: Json) -> Prior:
 def _health(clinic: Json, problems: list[Json]) -> Health:
     sentences = [f"{problem['what']} {problem['mend']}".strip() for problem in problems]
     if clinic["level"] != "fine" and not sentences:
-        sentences = [clinic["summary"]]
+        kinds = clinic["kinds"] if clinic["level"] else ()
+        sentences = [kind["label"] for kind in kinds] or [clinic["summary"]]
     return Health(
         name=clinic["name"], level=clinic["level"] or "unknown", problems=tuple(sentences)
     )

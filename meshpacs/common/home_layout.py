@@ -324,6 +324,9 @@ class HomeLayout:
     encrypted_backups = HomeFile(
         "backups-encrypted.json", "which folders have which key", NO, ANEW, NONE
     )
+    same_disk_backups = HomeFile(
+        "backups-same-disk.json", "which folders are on the archive's disk", NO, ANEW, NONE
+    )
     key_files = HomeFile("backups-key-files.json", "where the key was saved", NO, ANEW, NONE)
     backup_work = HomeFile(
         "backup.work/", "the lists of an encrypted backup in use", NO, UNREAD,

@@ -11,7 +11,7 @@ from meshpacs.common.ids import SECOND
 from meshpacs.features.forwarding.views import UNSENT, RuleView, State
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.health.clinic_views import ClinicsView, ClinicView
-from meshpacs.node.health.views import CounterView, HealthView, PeerState, PeerView, StatusView
+from meshpacs.node.health.views import CounterView, PeerState, PeerView, StatusView
 from meshpacs.node.replication.views import CopiesView, PopularStudyView
 from meshpacs.web.callers import Callers
 from meshpacs.web.error_responses import ErrorHandler
@@ -86,8 +86,7 @@ class MetricsApp:
     async def _metrics(self, request: Request) -> Response:
         node = self._node
         metrics = collect(
-            await node.health.report(),
-            await node.status.report(),
+            await node.health.status(),
             await node.status.peers(),
             await node.copies.overview(),
             node.status.counters(),
@@ -103,7 +102,6 @@ class MetricsApp:
 
 
 def collect(
-    health: HealthView,
     status: StatusView,
     peers: Collection[PeerView],
     copies: CopiesView,
@@ -115,7 +113,7 @@ def collect(
     cache = copies.cache
     most_bytes = copies.cache.most_bytes
     for name, what, value in (
-        ("health", "0: fine, 1: something needs attention, 2: broken", int(health.level)),
+        ("health", "0: fine, 1: something needs attention, 2: broken", int(status.level)),
         ("studies", "Studies in this archive", archive.studies),
         ("instances", "Instances in this archive", archive.instances),
         ("archive_bytes", "Size of this archive", archive.bytes),
@@ -142,7 +140,7 @@ def collect(
         # `what` has numbers that change. An alert needs a label that stays until the problem ends.
         labels=("trouble", "what", "mend"),
     )
-    for problem in health.troubles:
+    for problem in status.troubles:
         labels = problem.identity, problem.what, problem.mend
         troubles.add_metric(labels, int(problem.level))
     yield troubles

@@ -211,7 +211,8 @@ def _check_archives(
             )
             outcome.counts["fetches"] += not fetched["already_here"]
         status = clinic.run("status", codes=(0, 1, 2))
-        outcome.check(status["level"] == "fine", f"{clinic.name}: {status['troubles']}")
+        problems = [each for each in status["troubles"] if each not in status["risks"]]
+        outcome.check(not problems, f"{clinic.name}: {problems}")
     instances = {study.uid: study.roots for study in studies}
     members = {clinic.node for clinic in clinics}
     for clinic in clinics:

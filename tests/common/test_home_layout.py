@@ -34,7 +34,13 @@ from meshpacs.dicom.tls_key_store import (
 )
 from meshpacs.dicom.x509_certificates import make_certificate
 from meshpacs.node.backup import protected_files
-from meshpacs.node.backup.backup import back_up, backups_made, encrypted_backups, key_files
+from meshpacs.node.backup.backup import (
+    back_up,
+    backups_made,
+    encrypted_backups,
+    key_files,
+    on_archive_disk,
+)
 from meshpacs.node.backup.folder import BackupFolder
 from meshpacs.node.backup.old_home import OldHome
 from meshpacs.node.backup.restore import restore
@@ -235,6 +241,7 @@ FEATURES = {
     H.notified: lambda node: node.service.notifier._file.read() == (),
     H.encrypted_backups: lambda node: encrypted_backups(node.home) == {},
     H.key_files: lambda node: key_files(node.home) == [],
+    H.same_disk_backups: lambda node: not on_archive_disk(node.home, node.context.config.config),
     H.backups: lambda node: backups_made(node.home) == {},
 }
 """Uses a file in a running node. The result is true if the feature works, and has its data."""

@@ -395,7 +395,7 @@ class FakeNodeService:
             overlay=overlay_of(NORD, "Nord", (PEER,), {NORD: ()}),
             trails=lambda start: tuple(t for t in TRAILS if t.query_id.hex().startswith(start)),
         )  # fmt: skip
-        self.health = part(HealthReporter, report=HEALTH)
+        self.health = part(HealthReporter, report=HEALTH, status=STATUS, troubles=HEALTH.troubles)
         self.clinics = part(ClinicsHealth, ask=with_south(), last_known=with_south())
         self.membership = part(
             Membership,

@@ -198,9 +198,9 @@ async def test_a_revoked_member_is_disconnected_and_neither_asked_nor_admitted_a
             assert gone.node not in [m.node for m in found.report.members]
             assert found.complete
         with trio.fail_after(60):
-            while (await sued.service.status.report()).level is not Health.BROKEN:
+            while (await sued.service.health.status()).level is not Health.BROKEN:
                 await trio.testing.wait_all_tasks_blocked(0.01)
-        status = await sued.service.status.report()
+        status = await sued.service.health.status()
         assert "revoked" in status.troubles[0].what
         assert (await nord.service.status.report()).roster.revoked == (gone.node,)
         await sued.stop()

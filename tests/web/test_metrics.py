@@ -10,8 +10,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.structs import replace
 from meshpacs.node.health.clinic_views import ReportState
-from meshpacs.node.health.views import HealthView
 from meshpacs.web.app import web_app
 from meshpacs.web.metrics import _clinics, collect
 from meshpacs.web.tokens import TokenRole
@@ -54,12 +54,13 @@ async def test_the_dashboard_and_the_rules_use_only_metrics_that_exist(tmp_path)
 
 async def test_an_alert_stays_while_the_numbers_in_its_text_change():
     node, names = FakeNodeService(), set()
-    status, peers = await node.status.report(), await node.status.peers()
+    status, peers = await node.health.status(), await node.status.peers()
     copies = await node.copies.overview()
     for hours in (5, 6):
         what = phrase("{name} has been absent for {n} hours.", name=peers[0].name, n=hours)
-        health = HealthView(Health.DEGRADED, "Nord", (Problem(Health.DEGRADED, what),), ())
-        found = collect(health, status, peers, copies, ())
+        found = collect(
+            replace(status, troubles=(Problem(Health.DEGRADED, what),)), peers, copies, ()
+        )
         text = "".join(line for metric in found for line in metric.lines)
         metrics = {m.name: m for m in text_string_to_metric_families(text)}
         (sample,) = metrics["meshpacs_trouble"].samples

@@ -1,6 +1,6 @@
 """`meshpacs backup`, `backup-key` and `restore`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from textwrap import indent
@@ -27,6 +27,7 @@ from meshpacs.cli.output import (
 )
 from meshpacs.common import quoting
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
+from meshpacs.common.problems import Problem
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
@@ -108,7 +109,7 @@ def backup(
     A new backup is encrypted. It counts only after `meshpacs backup-key`, which a terminal offers
     first.
     """
-    from meshpacs.node.backup.backup import back_up, needs_paper_first, paper_problem, without_paper
+    from meshpacs.node.backup.backup import back_up, needs_paper_first, without_paper
     from meshpacs.node.core.view_json import to_json
 
     if can_ask() and needs_paper_first(home, folder, new=new, encrypt=encrypt):
@@ -147,10 +148,20 @@ def backup(
     is_whole = not (done.missing or any(file.is_problem for file in done.kept))
     yield Answer(document, incomplete=not (is_whole and done.tally.complete))
     yield from _backup_lines(done, folder, is_whole=is_whole)
-    if needs_paper:
-        problem = paper_problem(str(folder))
+    for problem in _why_it_does_not_count(home, folder, needs_paper=needs_paper):
         yield warning(problem.what)
         yield warning(f"  {problem.mend}")
+
+
+def _why_it_does_not_count(home: Home, folder: Path, *, needs_paper: bool) -> Iterator[Problem]:
+    from meshpacs.node.backup.backup import on_archive_disk, paper_problem, same_disk_note
+    from meshpacs.node.core.config_file import load_config
+
+    if needs_paper:
+        yield paper_problem(str(folder))
+    with suppress(LocalFault):  # a mistake in config.toml does not stop a backup
+        if str(folder.absolute()) in on_archive_disk(home, load_config(home.config, {})):
+            yield same_disk_note(str(folder))
 
 
 @click.command("backup-key")

@@ -35,8 +35,8 @@ COMMANDS = {
 def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Output:
     """Show problems that put studies at risk, with remedies.
 
-    Studies that exist only once, absent clinics, disk, clocks, certificates, and the problems of
-    `status`. A clinic that is closed as usual is not reported. Exits with 0 if all is fine, 1 if
+    Studies that exist only once, absent clinics, disk, clocks, certificates, backups and
+    more. A clinic that is closed as usual is not reported. Exits with 0 if all is fine, 1 if
     something needs attention, 2 if the node is broken or not running.
     """
     if watch and not everyone:

@@ -37,13 +37,21 @@ LISTENER_TITLES = {
 def status(home: Home) -> Output:
     """Show whether this node works, and what to do if not.
 
-    Exits with 0 if all is fine, 1 if something needs attention or a clinic is closed, 2 if the
-    node is broken or not running. A missing backup is shown, but only `meshpacs health` exits with
-    1 for it.
+    The verdict and the problems are those of `meshpacs health`. Exits with 0 if all is fine, 1 if
+    something needs attention or a clinic is closed, 2 if the node is broken or not running. A
+    missing, old or failed backup is shown, but only `meshpacs health` exits with 1 for it.
     """
     view = Client(home).get("/v1/status")
-    yield Answer(view, code=EXIT_CODES[view["level"]])
+    yield Answer(view, code=exit_code(view))
     yield from status_lines(view)
+
+
+def exit_code(view: Json) -> int:
+    """The level of the problems other than `risks`, and at least 1 while a clinic is closed."""
+    levels = [problem["level"] for problem in view["troubles"] if problem not in view["risks"]]
+    if any(member["verdict"] == "closed" for member in view["members"]):
+        levels.append("degraded")
+    return max((EXIT_CODES[level] for level in levels), default=0)
 
 
 def status_lines(view: Json) -> Lines:
@@ -58,30 +66,14 @@ def status_lines(view: Json) -> Lines:
 def problem_lines(view: Json) -> Lines:
     """Yield the health level, then each problem with its remedy."""
     level = view["level"]
-    risks = view.get("risks", ())
     state = f"is {level}"
-    if level == "degraded" and _has_only_closed_clinics(view):
-        level = "fine"
-        state = "works; not all clinics are open"
-    if level == "fine" and risks:
-        level = "degraded"
-        state = "works, but its studies are at risk"
-    elif level == "fine" and view.get("uncopied"):
+    if level == "fine" and view["uncopied"]:
         state = "works, but not all studies have their copies yet"
     yield Line(f"{view['name']} {state}", f"bold {LEVEL_COLOURS[level]}")
-    for problem in (*view["troubles"], *risks):
+    for problem in view["troubles"]:
         yield Line(f"  {problem['what']}", LEVEL_COLOURS[problem["level"]])
         if problem["mend"]:
             yield f"    {problem['mend']}"
-
-
-def _has_only_closed_clinics(view: Json) -> bool:
-    """Whether each problem is a clinic that is closed as usual, for which nobody has to act."""
-    members = view.get("members", ())
-    closed = {member["finding"]["what"] for member in members if member["verdict"] == "closed"}
-    return all(
-        problem["what"] in closed for problem in view["troubles"] if problem["level"] != "fine"
-    )
 
 
 def _details(view: Json) -> Iterator[tuple[str, str]]:

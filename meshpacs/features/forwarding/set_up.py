@@ -2,7 +2,6 @@
 
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.features.forwarding.forwarding import Forwarding
-from meshpacs.node.core.checks import Report
 from meshpacs.node.service import NodeService
 
 
@@ -15,5 +14,5 @@ def set_up(node: NodeService) -> Forwarding:
     node.decisions.follow(forwarding.reconcile)
     node.decisions.forwarded_to = forwarding.store.destinations
     node.deletion.checks.append(forwarding.check_not_due)
-    node.context.checks.add(Report.HEALTH, forwarding.problems, kind=ProblemKind.FORWARDING)
+    node.context.checks.add(forwarding.problems, kind=ProblemKind.FORWARDING)
     return forwarding

@@ -414,10 +414,6 @@ class Migration:
             self._running_store(), await self.view(), self.undecided(), clinic, now_us
         )
 
-    def problems_of_status(self) -> Iterator[Problem]:
-        """The problems for `status`. It omits the notes, which only `health` shows."""
-        return (problem for problem in self.problems() if problem.level is not Health.FINE)
-
     def problems(self) -> Iterator[Problem]:
         """The findings of `meshpacs status` and `health`."""
         context = self._context

@@ -11,7 +11,6 @@ from meshpacs.features.migration.ae_source import AeSource
 from meshpacs.features.migration.migration import Migration
 from meshpacs.features.migration.settings import Settings
 from meshpacs.features.migration.source import Source
-from meshpacs.node.core.checks import Report
 from meshpacs.node.service import NodeService
 
 
@@ -21,13 +20,8 @@ def set_up(node: NodeService) -> Migration:
         node.patient_corrections, node.moves, node.dicom_callers,
     )  # fmt: skip
     node.store_hook = migration
-    checks = node.context.checks
-    checks.add(Report.STATUS, migration.problems_of_status, before=node.copies.problems)
-    checks.add(
-        Report.HEALTH,
-        migration.problems,
-        kind=ProblemKind.MIGRATION,
-        before=node.backup_schedule.problems,
+    node.context.checks.add(
+        migration.problems, kind=ProblemKind.MIGRATION, before=node.backup_schedule.problems
     )
     return migration
 

@@ -21,7 +21,6 @@ from meshpacs.features.practice_software.results.outbox import Outbox
 from meshpacs.features.practice_software.results.results import Results
 from meshpacs.features.practice_software.results.watcher import ResultWatcher
 from meshpacs.features.reports.reports import Reports
-from meshpacs.node.core.checks import Report
 from meshpacs.node.core.home import Home
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.service import NodeService
@@ -48,7 +47,7 @@ class PracticeSoftware(Component):
     ) -> None:
         """Run an `Hl7Server` until `stop` is set, and let `health` report refused messages."""
         self._node.context.checks.add(
-            Report.HEALTH, partial(waiting.problems, self._node), kind=ProblemKind.ORDERS
+            partial(waiting.problems, self._node), kind=ProblemKind.ORDERS
         )
         server = Hl7Server(self._node, self._reports, self.hl7_senders, credentials, trim)
         await server.serve(stop, task_status=task_status)
@@ -79,8 +78,6 @@ def set_up(node: NodeService, reports: Reports, migration: Migration) -> Practic
     node.decisions.follow(filing.reconcile, Home.results)
     node.decisions.sent_results = outbox.count_filed
     node.add_workers(watcher.worker, proposals.worker)
-    context.checks.add(
-        Report.HEALTH, results.problems, kind=ProblemKind.RESULTS, before=node.rejections.problems
-    )
+    context.checks.add(results.problems, kind=ProblemKind.RESULTS, before=node.rejections.problems)
     gdt = GdtFolder(node)
     return PracticeSoftware(node, reports, filing, results, watcher, gdt, RecentCallers())

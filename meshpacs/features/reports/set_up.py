@@ -9,7 +9,6 @@ from meshpacs.features.reports.needs import ReportNeeds
 from meshpacs.features.reports.reports import Reports
 from meshpacs.features.reports.store import ReportStore
 from meshpacs.features.reports.submissions import Submissions, erased_version
-from meshpacs.node.core.checks import Report
 from meshpacs.node.core.home import Home
 from meshpacs.node.service import NodeService
 
@@ -29,7 +28,7 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
     needs = ReportNeeds(context, node.additions.orders, node.audit)
     node.add_workers(submissions.worker, needs.worker)
     context.checks.add(
-        Report.HEALTH, submissions.problems, kind=ProblemKind.REPORTS, before=node.opt_outs.problems
+        submissions.problems, kind=ProblemKind.REPORTS, before=node.opt_outs.problems
     )
     return Reports(
         node.finder,

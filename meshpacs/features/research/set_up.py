@@ -8,7 +8,6 @@ from meshpacs.features.research.datasets.datasets import Datasets
 from meshpacs.features.research.reviews.reviews import Reviews
 from meshpacs.features.research.teaching.case_search import CaseSearch
 from meshpacs.features.research.teaching.publishing import Publishing
-from meshpacs.node.core.checks import Report
 from meshpacs.node.core.home import Home
 from meshpacs.node.service import NodeService
 
@@ -38,10 +37,9 @@ def _set_up_collections(node: NodeService, reviews: Reviews) -> Collections:
     node.decisions.follow(collections.look_again)
     node.add_task(collections.run)
     context.checks.add(
-        Report.HEALTH,
         collections.problems,
         kind=ProblemKind.COLLECTION,
         before=node.notifier.problems,
     )
-    context.checks.add(Report.HEALTH, collections.sent.problems, kind=ProblemKind.COLLECTION)
+    context.checks.add(collections.sent.problems, kind=ProblemKind.COLLECTION)
     return collections

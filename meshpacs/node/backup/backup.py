@@ -27,7 +27,7 @@ from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Unavailable
 from meshpacs.common.home_layout import InBackup, home_file
 from meshpacs.common.json_file import JsonFile
-from meshpacs.common.mounts import absent_mount
+from meshpacs.common.mounts import absent_mount, share_disk
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, replace
@@ -201,7 +201,16 @@ def is_inherited(home: Home, folder: Path) -> bool:
 
 
 def note_made(home: Home, folder: Path, at_us: int) -> None:
-    """Remember a backup, so that `health` reports its age."""
+    """Remember a backup, so that `health` reports its age, and whether it has its own disk.
+
+    The disks are compared now, because later the backup's may be unmounted, asleep or hanging.
+    """
+    file = JsonFile(home.same_disk_backups, frozenset[str])
+    folders = file.read() - {str(folder)}
+    if share_disk(folder, home.folder_id().images.root):
+        folders |= {str(folder)}
+    if folders != file.read():
+        file.write(folders)
     JsonFile(home.backups, dict[str, int]).write(backups_made(home) | {str(folder): at_us})
 
 
@@ -235,9 +244,16 @@ def without_paper(home: Home) -> set[str]:
     return {folder for folder, key in encrypted_backups(home).items() if key not in typed}
 
 
-def counted_backups(home: Home) -> dict[str, int]:
-    """The `backups_made` that can be restored after the loss of the host."""
-    unsafe = without_paper(home)
+def on_archive_disk(home: Home, config: Config) -> frozenset[str]:
+    """The `backups_made` that one failed disk would destroy together with the images."""
+    if config.backup_copied or config.s3:
+        return frozenset()
+    return JsonFile(home.same_disk_backups, frozenset[str]).read()
+
+
+def counted_backups(home: Home, config: Config) -> dict[str, int]:
+    """The `backups_made` that can be restored after the loss of the archive's disk."""
+    unsafe = without_paper(home) | on_archive_disk(home, config)
     return {folder: at_us for folder, at_us in backups_made(home).items() if folder not in unsafe}
 
 
@@ -712,9 +728,19 @@ def paper_problem(folder: str) -> Problem:
     ).format(folder=folder)
 
 
-def last_good_backup_us(home: Home, now_us: int) -> int:
+def same_disk_note(folder: str) -> Problem:
+    """Only a notice: `only_copies` reports the studies that have no other protection."""
+    return Problem(
+        Health.FINE,
+        "The backup in {folder} does not count: it is on the archive's own disk.",
+        "Mount another disk there, or choose a folder on one. If you copy the folder elsewhere "
+        "after each backup, run `meshpacs config set backup.copied=true`.",
+    ).format(folder=folder)
+
+
+def last_good_backup_us(home: Home, config: Config, now_us: int) -> int:
     """When the newest backup that counts was made; 0 for never."""
-    times = counted_backups(home).values()
+    times = counted_backups(home, config).values()
     return max((at_us for at_us in times if at_us < now_us + CLOCK_ERROR_US), default=0)
 
 
@@ -722,16 +748,20 @@ def backup_age(context: NodeContext) -> Iterator[Problem]:
     """Report the age of the newest usable backup, if there is one: its timer may have stopped."""
     home = context.home
     config = context.config.config
-    made = counted_backups(home)
+    made = counted_backups(home, config)
     own = str(Path(config.backup_folder))
-    if config.backup_encrypt and own in made and own not in encrypted_backups(home):
+    all_made = backups_made(home)
+    if config.backup_encrypt and own in all_made and own not in encrypted_backups(home):
         yield Problem(
             Health.DEGRADED,
             "{folder} has a backup that is not encrypted.",
             "Choose an empty folder for the encrypted one, or set backup.encrypt to false.",
         ).format(folder=own)
-    unsafe = {folder: at_us for folder, at_us in backups_made(home).items() if folder not in made}
-    if unsafe and (lacks_paper(home, config) or not made):
+    newest = max(all_made, key=all_made.__getitem__, default="")
+    if newest in on_archive_disk(home, config):
+        yield same_disk_note(newest)
+    unsafe = {folder: all_made[folder] for folder in without_paper(home) if folder in all_made}
+    if unsafe and (lacks_paper(home, config) or len(unsafe) == len(all_made)):
         yield paper_problem(max(unsafe, key=unsafe.__getitem__))
     if made:
         # The age of a backup that a wrong clock has dated in the future is unknown.

@@ -197,8 +197,15 @@ class RestoredHome(Component):
                 "Keep it running: they come back when another clinic is online. If that takes "
                 "long, repeat them here.",
             )
-        yield from self.risks()
-        if self._awaited():
+        if awaited := self._awaited():
+            yield Problem(
+                Health.DEGRADED,
+                "This node was restored or set back. It neither shares nor copies studies until it "
+                "has heard from {names}, which may know of later restrictions and erasures.",
+                "Have those nodes started, or end the wait with `meshpacs health --acknowledge`. A "
+                "restriction, erasure or legal hold that only they know is then not followed until "
+                "they return.",
+            ).format(names=", ".join(sorted(map(self._context.name_of, awaited))))
             yield Problem(Health.FINE, "Check these decisions before you end the wait:", CHECKLIST)
         elif absent := self._unheard():
             yield Problem(
@@ -208,18 +215,6 @@ class RestoredHome(Component):
                 "Nothing needs to be done now. If one of them is late, this node stops sharing "
                 "until it is back, or until you then run `meshpacs health --acknowledge`.",
             ).format(names=", ".join(sorted(map(self._context.name_of, absent))))
-
-    def risks(self) -> Iterator[Problem]:
-        """The problems that need an administrator. `status` shows them, too."""
-        if (awaited := self._awaited()) and not self._context.is_dedicated_relay:
-            yield Problem(
-                Health.DEGRADED,
-                "This node was restored or set back. It neither shares nor copies studies until it "
-                "has heard from {names}, which may know of later restrictions and erasures.",
-                "Have those nodes started, or end the wait with `meshpacs health --acknowledge`. A "
-                "restriction, erasure or legal hold that only they know is then not followed until "
-                "they return.",
-            ).format(names=", ".join(sorted(map(self._context.name_of, awaited))))
 
 
 def _remove(mark: Path) -> None:

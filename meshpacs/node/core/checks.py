@@ -1,8 +1,7 @@
-"""`HealthChecks`: the one list of checks that `meshpacs status` and `health` run."""
+"""`HealthChecks`: the one list of checks from which a node's health is judged."""
 
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from enum import Flag, auto
 from typing import NamedTuple
 
 import trio
@@ -22,19 +21,8 @@ STAFF_GRACE_US = 3 * 24 * 3600 * SECOND
 Check = Callable[[], Iterable[Problem] | Awaitable[Iterable[Problem]]]
 
 
-class Report(Flag):
-    """The commands that show the problems of a check."""
-
-    STATUS = auto()
-    HEALTH = auto()
-    BOTH = STATUS | HEALTH
-    RISKS = auto()
-    """`status` shows them first, but its exit code only says whether the node works."""
-
-
 class _Entry(NamedTuple):
     check: Check
-    report: Report
     in_thread: bool
     limit_s: float
     kind: ProblemKind
@@ -50,7 +38,6 @@ class HealthChecks:
 
     def add(
         self,
-        report: Report,
         *checks: Check,
         kind: ProblemKind = ProblemKind.OTHER,
         in_thread: bool = False,
@@ -66,10 +53,10 @@ class HealthChecks:
         """
         listed = [entry.check for entry in self._entries]
         at = len(listed) if before is None else listed.index(before)
-        self._entries[at:at] = (_Entry(check, report, in_thread, limit_s, kind) for check in checks)
+        self._entries[at:at] = (_Entry(check, in_thread, limit_s, kind) for check in checks)
 
-    async def run(self, report: Report, kinds: ProblemKinds | None = None) -> list[Problem]:
-        """Run the checks of a report concurrently; return their problems in the list's order.
+    async def run(self, kinds: ProblemKinds | None = None) -> list[Problem]:
+        """Run the checks concurrently; return their problems in the list's order.
 
         A check that meets a failing or hanging disk reports nothing, as the report already has the
         disk's state.
@@ -77,9 +64,8 @@ class HealthChecks:
         found: list[list[Problem]] = []
         async with trio.open_nursery() as nursery:
             for entry in self._entries:
-                if report in entry.report:
-                    found.append([])
-                    nursery.start_soon(self._run_check, entry, found[-1], kinds or ProblemKinds())
+                found.append([])
+                nursery.start_soon(self._run_check, entry, found[-1], kinds or ProblemKinds())
         return [problem for problems in found for problem in problems]
 
     async def _run_check(self, entry: _Entry, found: list[Problem], kinds: ProblemKinds) -> None:

@@ -14,7 +14,7 @@ def may_begin(problem: Problem, view: ClinicsView | None) -> bool:
     A fault such as a full disk has had one as a verdict, and gets no second when its clinic closes.
     A problem from before this node's start waits for a new report, since it may have ended.
     """
-    if view is None or not isinstance(problem, ClinicProblem):
+    if view is None or not isinstance(problem, ClinicProblem) or problem.reporters:
         return True
     rows = [clinic for clinic in view.clinics if clinic.name == problem.clinic]
     if problem.kind in _VERDICT_KINDS:

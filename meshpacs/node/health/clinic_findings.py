@@ -1,6 +1,6 @@
 """Puts the clinics' health reports into words, with one problem for each cause."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.phrases import joined, phrase
@@ -17,6 +17,7 @@ from meshpacs.node.health.clinic_views import (
     KindView,
     ReportState,
 )
+from meshpacs.node.health.health_reporter import unfinished_checks
 from meshpacs.node.health.kind_words import kind_name, kind_words
 from meshpacs.node.health.views import Verdict, VerdictView
 
@@ -84,22 +85,29 @@ def clinics_view(
     own: Clinic, own_troubles: Sequence[Problem], others: Sequence[Clinic], now_us: Micros
 ) -> ClinicsView:
     """Judge all clinics. `own_troubles` are those of this node's last assessment."""
-    rows = tuple(map(_row, (own, *others)))
+    clinics = own, *others
+    names = {clinic.node: clinic.name for clinic in clinics}
     troubles = [problem for clinic in others for problem in _own_problems(clinic, now_us)]
-    shared, unlisted = _shared_problems(own, others)
+    shared, unlisted = _shared_problems(own, others, names)
     troubles += shared
     troubles.sort(key=lambda problem: -problem.level)
-    here = _problems_here(own, own_troubles, others)
+    here = tuple(own_troubles)
+    if Subject(ProblemKind.CHECKS) in own.levels():
+        here += (unfinished_checks(),)
+    levels = [problem.level for problem in troubles] + [
+        level
+        for clinic in clinics
+        for subject, level in clinic.levels().items()
+        # A problem that an absent clinic has seen elsewhere may be long over.
+        if subject.is_own or clinic.state is ReportState.CURRENT
+    ]
     return ClinicsView(
-        level=max(
-            [problem.level for problem in (*here, *troubles)]
-            + [r.last_level or Health.FINE for r in rows]
-        ),
+        level=max(levels, default=Health.FINE),
         complete=all(
             clinic.known and clinic.state in (ReportState.CURRENT, ReportState.OFF)
-            for clinic in (own, *others)
+            for clinic in clinics
         ),
-        clinics=rows,
+        clinics=tuple(_row(clinic, names) for clinic in clinics),
         own_troubles=here,
         troubles=tuple(troubles),
         notes=tuple(_notes(own, others)),
@@ -107,20 +115,8 @@ def clinics_view(
     )
 
 
-def _problems_here(
-    own: Clinic, assessed: Sequence[Problem], others: Sequence[Clinic]
-) -> tuple[Problem, ...]:
-    """The problems of this node's last assessment, and those that it cannot have yet."""
-    listed = {problem.identity for problem in assessed}
-    findings = dict.fromkeys(clinic.seen.finding for clinic in others if clinic.seen)
-    newer = [p for p in findings if p.level is not Health.FINE and p.identity not in listed]
-    if Subject(ProblemKind.CHECKS) in own.levels():
-        words = kind_words(ProblemKind.CHECKS)
-        newer.append(Problem(Health.DEGRADED, words.what, words.remedy))
-    return (*assessed, *newer)
-
-
-def _row(clinic: Clinic) -> ClinicView:
+def _row(clinic: Clinic, names: Mapping[NodeId, str]) -> ClinicView:
+    """A clinic's line. Its level is that of its own `health`, so all its problems count."""
     row = ClinicView(
         node=clinic.node,
         name=clinic.name,
@@ -133,9 +129,8 @@ def _row(clinic: Clinic) -> ClinicView:
     health = clinic.known.health
     at_us = clinic.known.at_us
     kinds = tuple(
-        KindView(kind_name(subject.kind), kind_words(subject.kind).label, level)
+        KindView(kind_name(subject.kind), _label(subject, names), level)
         for subject, level in clinic.levels().items()
-        if subject.is_own
     )
     level = max((kind.level for kind in kinds), default=Health.FINE)
     days = health.full_days
@@ -156,6 +151,16 @@ def _row(clinic: Clinic) -> ClinicView:
     )
 
 
+def _name_about(subject: Subject, names: Mapping[NodeId, str]) -> str:
+    return "" if subject.about is None else names.get(subject.about, short(subject.about))
+
+
+def _label(subject: Subject, names: Mapping[NodeId, str]) -> str:
+    label = kind_words(subject.kind).label
+    name = _name_about(subject, names)
+    return phrase("{name}: {what}", name=name, what=label) if name else label
+
+
 def _own_problems(clinic: Clinic, now_us: Micros) -> Iterator[ClinicProblem]:
     """Report a clinic's own problems, except the one that the verdict on it has."""
     in_verdict = clinic.seen and KIND_OF_VERDICT.get(clinic.seen.verdict)
@@ -168,10 +173,9 @@ def _own_problems(clinic: Clinic, now_us: Micros) -> Iterator[ClinicProblem]:
 
 
 def _shared_problems(
-    own: Clinic, others: Sequence[Clinic]
+    own: Clinic, others: Sequence[Clinic], names: Mapping[NodeId, str]
 ) -> tuple[list[ClinicProblem], list[ClinicProblem]]:
     """Each problem with a third clinic or the mesh, once: those to list, and the unlisted ones."""
-    names = {clinic.node: clinic.name for clinic in (own, *others)}
     seen_here = own.levels()
     unwell = {c.node for c in others if c.seen and c.seen.finding.level is not Health.FINE}
 
@@ -184,7 +188,7 @@ def _shared_problems(
         return reporter.state is ReportState.CURRENT or not is_passing
 
     def reported(subject: Subject, by: Sequence[str]) -> ClinicProblem:
-        name = "" if subject.about is None else names.get(subject.about, short(subject.about))
+        name = _name_about(subject, names)
         detail = phrase("Reported by {names}.", names=", ".join(by))
         problem = _problem(Health.DEGRADED, subject.kind, name=name, detail=detail, fix_at=by[0])
         return replace(problem, reporters=tuple(by))

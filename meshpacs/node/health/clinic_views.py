@@ -61,7 +61,7 @@ class ClinicView(Frozen, kw_only=True):
     unsettled: tuple[str, ...] = ()
     """Kinds of problems that the clinic cannot rule out yet, so soon after its start."""
     kinds: tuple[KindView, ...] = ()
-    """The clinic's own problems, the worst first; not those that it sees at other clinics."""
+    """The problems of the clinic's `health`, the worst first."""
     disk_free_bytes: int | None = None
     disk_full_us: Micros = 0
     """When the disk is expected to be full; 0 if it is not filling."""

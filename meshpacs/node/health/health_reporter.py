@@ -1,6 +1,6 @@
-"""`meshpacs health`: the problems of `status`, and risks to studies.
+"""The one verdict on this node, which `assess` gives.
 
-Both have the same verdicts on members. A study without a copy is a problem only here.
+`status`, `health`, the page, the metrics, alerts and the reports to other clinics only show it.
 """
 
 import math
@@ -18,7 +18,7 @@ from meshpacs.common.limits import MAX_PROBLEM_CODES
 from meshpacs.common.members import Role, version_number
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component, Frozen, asdict, replace
 from meshpacs.mesh.protocol.messages import ClinicHealth, ProblemCode
 from meshpacs.node.backup.backup import last_good_backup_us
 from meshpacs.node.core.checks import CHECK_S, day_of
@@ -26,11 +26,13 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.checks import erasure_problems, returned_studies
 from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.erasure.views import ErasureView
+from meshpacs.node.health.kind_words import kind_words
 from meshpacs.node.health.relay_findings import limit_problems
 from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.health.views import (
     ArchiveView,
     HealthView,
+    NodeView,
     PeerState,
     PeerView,
     StatusView,
@@ -52,6 +54,11 @@ GROWTH_VALID_S = 24 * 3600
 
 FULL_DAYS = 30
 """A disk is reported this many days before it is expected to be full."""
+
+STATUS_S = 14.0
+"""Seconds after which `status` answers without the checks, as a command waits only 15 s."""
+
+BACKUP_KINDS = ProblemKind.NO_BACKUP, ProblemKind.BACKUP, ProblemKind.BACKUP_FAILED
 
 
 class Assessment(Frozen):
@@ -84,7 +91,29 @@ class HealthReporter(Component):
     async def report(self) -> HealthView:
         """The report of `meshpacs health`. Errors are part of it."""
         kinds = ProblemKinds()
-        status = await self._status.report(for_health=True, kinds=kinds)
+        return await self._judge(await self._status.report(only_losses=True, kinds=kinds), kinds)
+
+    async def status(self) -> StatusView:
+        """The report of `meshpacs status`. It comes in time even if a disk hangs."""
+        until_s = trio.current_time() + STATUS_S
+        kinds = ProblemKinds()
+        facts = await self._status.report(kinds=kinds)
+        view = _verdict(facts, (*facts.troubles, unfinished_checks()), kinds)
+        with trio.move_on_at(until_s):
+            view = await self._judge(facts, kinds)
+        risks = (problem for problem in view.troubles if kinds.of(problem).kind in BACKUP_KINDS)
+        return StatusView(**asdict(facts) | asdict(view), risks=tuple(risks))
+
+    async def troubles(self, valid_s: float) -> tuple[Problem, ...]:
+        """The problems of the last report, or of a new one if that is older than `valid_s`."""
+        if self.latest is None or trio.current_time() - self.latest.at_s > valid_s:
+            return (await self.report()).troubles
+        return self.latest.troubles
+
+    async def _judge(self, status: NodeView, kinds: ProblemKinds) -> HealthView:
+        """Run the checks, give the verdict, and keep it as the `latest`."""
+        checked = await self._context.checks.run(kinds)
+        status = replace(status, troubles=(*status.troubles, *checked))
         if status.archive.disk is not DiskState.STUCK:
             with trio.move_on_after(CHECK_S), suppress(MeshError):  # `status` reports errors
                 await self._context.executor.read(self._read_figures)
@@ -146,7 +175,9 @@ class HealthReporter(Component):
 
     def _read_figures(self) -> None:
         context = self._context
-        self._backup_us = last_good_backup_us(context.home, context.clock.wall())
+        self._backup_us = last_good_backup_us(
+            context.home, context.config.config, context.clock.wall()
+        )
         self._received_us = context.archive.last_received_us()
         self._read_growth()
 
@@ -158,13 +189,17 @@ class HealthReporter(Component):
             self._growth_read_s = time.monotonic()
 
 
-def _is_settled(status: StatusView, now_us: Micros) -> bool:
+def unfinished_checks() -> Problem:
+    """The problem of a node whose checks take too long."""
+    words = kind_words(ProblemKind.CHECKS)
+    return Problem(Health.DEGRADED, words.what, words.remedy)
+
+
+def _is_settled(status: NodeView, now_us: Micros) -> bool:
     return min(status.uptime_us, now_us - status.config.in_force_since_us) > SETTLED_US
 
 
-def unsettled_kinds(
-    status: StatusView, copies: CopiesView, now_us: Micros
-) -> Iterator[ProblemKind]:
+def unsettled_kinds(status: NodeView, copies: CopiesView, now_us: Micros) -> Iterator[ProblemKind]:
     """The kinds of problems that a node finds again only some time after its start."""
     if copies.late and not _is_settled(status, now_us):
         yield ProblemKind.COPIES
@@ -184,7 +219,7 @@ def _codes(troubles: Sequence[Problem], kinds: ProblemKinds) -> tuple[ProblemCod
 
 
 def assess(
-    status: StatusView,
+    status: NodeView,
     peers: Sequence[PeerView],
     copies: CopiesView,
     arrived_by_week: Sequence[int],
@@ -226,13 +261,18 @@ def assess(
         *(() if status.node in status.roster.revoked else of_mesh),
         *kinds.mark(ProblemKind.DISK_FILLING, of_growth),
     ]
-    found.sort(key=lambda problem: -problem.level)
+    uncopied = has_copies and copies.least > 1 and bool(copies.owed or copies.arriving)
+    return replace(_verdict(status, found, kinds), uncopied=uncopied)
+
+
+def _verdict(status: NodeView, problems: Sequence[Problem], kinds: ProblemKinds) -> HealthView:
+    """A node is as its worst problem. A home that runs twice comes first: it causes others."""
+    found = sorted(problems, key=lambda p: (kinds.of(p).kind != ProblemKind.RUNS_TWICE, -p.level))
     return HealthView(
         level=max((problem.level for problem in found), default=Health.FINE),
         name=status.name,
         troubles=tuple(problem for problem in found if problem.level is not Health.FINE),
         notes=tuple(problem for problem in found if problem.level is Health.FINE),
-        uncopied=has_copies and copies.least > 1 and bool(copies.owed or copies.arriving),
         members=status.members,
     )
 

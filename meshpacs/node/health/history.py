@@ -23,7 +23,7 @@ from meshpacs.node.core.recent_events import SHOWN, recent_events
 from meshpacs.node.health import history_views
 from meshpacs.node.health.outages import MemberOutages, Outages
 from meshpacs.node.health.status_reporter import StatusReporter
-from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
+from meshpacs.node.health.views import NodeView, PeerState, PeerView, Verdict
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import CopiesView
 
@@ -171,7 +171,7 @@ class MeshHistory:
         if trio.current_time() - self._counted_s >= older_s:
             self.note_storage(await self._status.report(), await self._copies.overview())
 
-    def note_storage(self, status: StatusView, copies: CopiesView) -> None:
+    def note_storage(self, status: NodeView, copies: CopiesView) -> None:
         """Record today's copies and space."""
         self._counted_s = trio.current_time()
         archive = status.archive

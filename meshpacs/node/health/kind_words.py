@@ -209,7 +209,7 @@ WORDS: dict[int, KindWords] = {
         phrase("`meshpacs health` lists the remaining steps."),
     ),
     ProblemKind.MEMBER: KindWords(
-        phrase("unreachable"),
+        phrase("absent or faulty"),
         phrase("Other clinics cannot reach it, or find it faulty."),
         phrase(
             "`meshpacs peers` has the verdict, and `meshpacs ping CLINIC` tests the connection."

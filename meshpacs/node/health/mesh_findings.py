@@ -14,6 +14,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
+from meshpacs.mesh.transport.duplicate_nodes import Duplicate
 from meshpacs.node.core.checks import time_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.health import verdicts
@@ -21,7 +22,7 @@ from meshpacs.node.health.outages import DROPOUTS, MemberOutages
 from meshpacs.node.health.overlay import Groups
 from meshpacs.node.health.relay_findings import relay_findings
 from meshpacs.node.health.verdicts import ABSENT, CLOCK_OFFSET_US, Blockage, Observation
-from meshpacs.node.health.views import PeerView, Verdict
+from meshpacs.node.health.views import PeerState, PeerView, Verdict
 
 LEAST = 2
 """The members that must agree. With only one, the cause may be at either end."""
@@ -33,17 +34,10 @@ def mesh_problems(
     """Report homes that run twice, a split, and this node's own dropouts."""
     names = context.names()
     now_us = context.clock.wall()
-    for node, duplicate in context.connections.duplicates.found.items():
+    duplicates = context.connections.duplicates.found
+    for node, duplicate in duplicates.items():
         if node == context.node:
-            where = ", ".join(duplicate.hosts)
-            problem = Problem(
-                Health.DEGRADED,
-                "This home runs twice: a copy of it is in use{where}. Other clinics find the "
-                "images of only one.",
-                "Stop one of the two, import its folder `archive/blobs` at the other one, and "
-                "restart that.",
-            ).format(where=where and phrase(" at {where}", where=where))
-            yield from kinds.mark(ProblemKind.RUNS_TWICE, [problem])
+            yield from kinds.mark(ProblemKind.RUNS_TWICE, [_this_home_runs_twice(duplicate)])
         elif node in context.roster.members():  # even while its verdict is an absence
             problem = verdicts.runs_twice(names[node], duplicate.hosts)
             yield from kinds.mark(ProblemKind.MEMBER, [problem], about=node)
@@ -55,7 +49,7 @@ def mesh_problems(
             "between the groups.",
         ).format(groups=" | ".join(", ".join(sorted(names[n] for n in group)) for group in split))
         yield from kinds.mark(ProblemKind.SPLIT, [problem])
-    if since_us := own.unstable_since(now_us):
+    if (since_us := own.unstable_since(now_us)) and context.node not in duplicates:
         problem = Problem(
             Health.DEGRADED,
             "This node's internet connection keeps dropping out: all other clinics have gone "
@@ -63,6 +57,30 @@ def mesh_problems(
             "Check this host's network and the router, or ask the internet provider.",
         ).format(n=DROPOUTS, time=time_of(since_us, now_us))
         yield from kinds.mark(ProblemKind.CONNECTION, [problem])
+
+
+def _this_home_runs_twice(duplicate: Duplicate) -> Problem:
+    where = ", ".join(duplicate.hosts)
+    return Problem(
+        Health.DEGRADED,
+        "This home runs twice: a copy of it is in use{where}. Other clinics find the "
+        "images of only one.",
+        "Stop one of the two, import its folder `archive/blobs` at the other one, and "
+        "restart that.",
+    ).format(where=where and phrase(" at {where}", where=where))
+
+
+def with_duplicate(peers: Sequence[PeerView], duplicate: Duplicate) -> list[PeerView]:
+    """The members of a node whose home runs twice.
+
+    They talk only to the process that has started last, so to the other one all seem silent.
+    """
+    if any(peer.state is PeerState.LINKED for peer in peers):
+        return list(peers)
+    problem = _this_home_runs_twice(duplicate)
+    return [
+        replace(peer, finding=problem) if peer.verdict is Verdict.SILENT else peer for peer in peers
+    ]
 
 
 def member_problems(peers: Sequence[PeerView], kinds: ProblemKinds) -> Iterator[Problem]:

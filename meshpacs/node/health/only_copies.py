@@ -1,10 +1,18 @@
 """Finds studies that one failed disk would destroy, because they get neither copy nor backup."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 from meshpacs.common.clock import wall_us
+from meshpacs.common.phrases import joined
 from meshpacs.common.problems import Health, Problem
-from meshpacs.node.backup.backup import WRITE_KEY_DOWN, counted_backups, lacks_paper
+from meshpacs.node.backup.backup import (
+    WRITE_KEY_DOWN,
+    counted_backups,
+    lacks_paper,
+    on_archive_disk,
+    same_disk_note,
+)
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.ownership import Ownership
@@ -22,13 +30,17 @@ async def only_copies(
     """
     config = context.config.config
     archive = context.archive
-    is_scheduled = config.backup_folder and scheduled(config, wall_us(), ahead=True)
-    if archive.s3.is_on or counted_backups(context.home):
+    if archive.s3.is_on or counted_backups(context.home, config):
         return []
     needs_paper = lacks_paper(context.home, config)
-    if is_scheduled and not needs_paper:
+    same_disk = on_archive_disk(context.home, config)
+    is_scheduled = config.backup_folder and scheduled(config, wall_us(), ahead=True)
+    if is_scheduled and not needs_paper and str(Path(config.backup_folder)) not in same_disk:
         return []
     remedy = WRITE_KEY_DOWN if needs_paper else REMEDY
+    if same_disk and not needs_paper:
+        note = same_disk_note(min(same_disk))
+        remedy = joined(note.what, note.mend)
     is_alone = not context.other_archives()
 
     def find() -> Iterator[Problem]:

@@ -19,7 +19,7 @@ from meshpacs.node.ownership.handovers import Handovers
 from meshpacs.node.search.gaps import Gaps
 
 ROUTES = Routes()
-ROUTES.call("GET /v1/status", "status", StatusReporter.report)
+ROUTES.call("GET /v1/status", "health", HealthReporter.status)
 ROUTES.call("GET /v1/health", "health", HealthReporter.report)
 ROUTES.call("GET /v1/health/all", "clinics", ClinicsHealth.ask)
 ROUTES.call("GET /v1/peers/history", "history", MeshHistory.view)

@@ -1,4 +1,4 @@
-"""`StatusReporter`: the reports of `meshpacs status`, `peers` and `trails`."""
+"""`StatusReporter`: the facts of `meshpacs status`, and the reports of `peers` and `trails`."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -24,25 +24,30 @@ from meshpacs.mesh.protocol.query_traces import QueryTrace
 from meshpacs.mesh.replication.presence import ALWAYS, is_usual, unpack_hours
 from meshpacs.mesh.transport.link import Connection, Link
 from meshpacs.mesh.transport.metrics import CounterView
-from meshpacs.node.core.checks import CHECK_S, Report
+from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import only_loopback, reach
 from meshpacs.node.health.address_findings import with_address_change
 from meshpacs.node.health.member_monitor import MemberMonitor
-from meshpacs.node.health.mesh_findings import compared, member_problems, mesh_problems
+from meshpacs.node.health.mesh_findings import (
+    compared,
+    member_problems,
+    mesh_problems,
+    with_duplicate,
+)
 from meshpacs.node.health.overlay import overlay_of
 from meshpacs.node.health.path_monitor import PathMonitor
 from meshpacs.node.health.usual_hours import hours_in_words
 from meshpacs.node.health.verdicts import ABSENT, Observation, judge
 from meshpacs.node.health.views import (
     ArchiveView,
+    NodeView,
     OverlayView,
     PeerState,
     PeerView,
     QueryCopyView,
     QueryTraceView,
     RosterView,
-    StatusView,
     TextIndexView,
     Verdict,
     VerdictView,
@@ -129,6 +134,8 @@ class StatusReporter(Component):
             views = with_address_change(
                 views, seen, members, own=own, change=change, is_advertised=is_advertised
             )
+        if duplicate := context.connections.duplicates.found.get(context.node):
+            views = with_duplicate(views, duplicate)
         return tuple(views)
 
     async def mesh_problems(self, kinds: ProblemKinds | None = None) -> tuple[Problem, ...]:
@@ -268,30 +275,25 @@ class StatusReporter(Component):
     # ------------------------------------------------------------ this node
 
     async def report(
-        self, *, for_health: bool = False, kinds: ProblemKinds | None = None
-    ) -> StatusView:
-        """Everything that `meshpacs status` shows. Errors are part of the report.
+        self, *, only_losses: bool = False, kinds: ProblemKinds | None = None
+    ) -> NodeView:
+        """The facts about this node. Errors are part of the report.
 
-        `health` judges missing studies itself. It needs no counts of the archive, which take a
-        while with millions of instances. `kinds` collects the kinds of the problems.
+        `only_losses` leaves out the other counts of the archive, which take a while with millions
+        of instances. `kinds` collects the kinds of the problems.
         """
         context = self._context
         kinds = kinds or ProblemKinds()
         peers = await self.peers()
-        archive, archive_problems = await self._archive(kinds, only_losses=for_health)
+        archive, archive_problems = await self._archive(kinds, only_losses=only_losses)
         commitments, commitment_problems = await self._commitments(kinds)
         own = context.roster.members().get(context.node)
         problems = [*archive_problems, *commitment_problems]
-        # Several members can have one finding.
-        problems += dict.fromkeys((*self._problems(peers, kinds), *await self.mesh_problems(kinds)))
-        if not for_health:  # scripts rely on exit code 1 for any absence that was not announced
-            closed = (peer.finding for peer in peers if peer.verdict is Verdict.CLOSED)
-            problems += (Problem(Health.DEGRADED, fault.what, fault.mend) for fault in closed)
-        problems += await context.checks.run(Report.HEALTH if for_health else Report.STATUS, kinds)
-        problems.sort(key=lambda problem: -problem.level)
+        # Several members can have one finding. If it is the mesh's, it has the kind of that.
+        of_mesh = await self.mesh_problems(kinds)
+        problems += dict.fromkeys((*self._problems(peers, kinds), *of_mesh))
         founder = context.stored_identity.founder
-        return StatusView(
-            level=max((problem.level for problem in problems), default=Health.FINE),
+        return NodeView(
             troubles=tuple(problems),
             node=context.node,
             name=context.config.config.name,
@@ -323,7 +325,6 @@ class StatusReporter(Component):
             members=tuple(
                 VerdictView(p.node, p.name, p.verdict, p.since_us, p.finding) for p in peers
             ),
-            risks=() if for_health else tuple(await context.checks.run(Report.RISKS)),
         )
 
     def _server_addresses(self, purpose: str) -> tuple[str, ...]:

@@ -289,11 +289,11 @@ class RosterView(Frozen):
     """Contradicting entries of one founder with the same number, one sentence each."""
 
 
-class StatusView(Frozen):
-    """Everything that `meshpacs status` shows."""
+class NodeView(Frozen):
+    """The facts about this node, without a verdict on it."""
 
-    level: Health
     troubles: tuple[Problem, ...]
+    """The problems that these facts show."""
     node: NodeId
     name: str
     version: str
@@ -317,5 +317,13 @@ class StatusView(Frozen):
     """How many clinics should hold each study; 0: replication is off."""
     reached: ReachView = field(default_factory=ReachView)
     members: tuple[VerdictView, ...] = ()
+
+
+class StatusView(NodeView, kw_only=True):
+    """The report of `meshpacs status`: the facts, with the verdict and all problems of `health`."""
+
+    level: Health
+    notes: tuple[Problem, ...] = ()
+    uncopied: bool = False
     risks: tuple[Problem, ...] = ()
-    """Problems of `health` that could cost studies. They do not count for `level`."""
+    """The `troubles` with backups, which do not change the exit code of `status`."""

@@ -32,7 +32,6 @@ from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.archive_watcher import ArchiveWatcher
-from meshpacs.node.replication.checks import missing_studies
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.copy_report import CopyReport
 from meshpacs.node.replication.copy_server import CopyServer
@@ -366,15 +365,6 @@ class Replicator:
             upload_bytes_s=None if upload is None else round(upload),
             download_bytes_s=None if download is None else round(download),
         )
-
-    async def problems(self) -> list[Problem]:
-        """The problems of `status`: this clinic's studies that its archive lacks."""
-        if (parts := self._parts) is None:
-            return []
-        await self._catch_up(parts)
-        unkept, missing = await parts.report.missing()
-        lost = await self._still_lost(unkept)
-        return list(missing_studies(lost, len(lost), missing, await _incomplete(parts)))
 
     def policy_problems(self) -> list[Problem]:
         """Whether the class of `copies.policy` is in use; nothing if there is none."""

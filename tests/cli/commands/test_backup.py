@@ -84,7 +84,8 @@ def test_a_terminal_shows_the_key_first_and_until_it_is_typed_back(home, paper, 
     assert (later.return_value, "does not count yet" in later.output) == (0, True)
     typed = run(*words, answer=f"{paper[1:]}\n{paper}\n")
     assert "Compare it" in typed.output
-    assert (typed.return_value, "does not count" in typed.output) == (0, False)
+    assert (typed.return_value, "not on paper" in typed.output) == (0, False)
+    assert "it is on the archive's own disk" in typed.output
     assert paper not in run(*words).output
 
 

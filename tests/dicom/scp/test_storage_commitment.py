@@ -184,8 +184,8 @@ async def test_an_unknown_requestor_is_logged_once_and_shown_in_the_status(
             for number in (1, 2):
                 assert await setup.ask(ONE, uid=f"1.2.{number}") == (0, "")
             status = await wait_for_unsent(setup, 2)
-        assert status.level is Health.DEGRADED
         (trouble,) = status.troubles
+        assert trouble.level is Health.DEGRADED
         assert trouble.mend == f"meshpacs dicom ae add PYNET {HERE}:PORT"
         assert trouble.what.startswith("Each of 2 reports of storage commitment for PYNET waits")
         view = status.commitments

@@ -264,7 +264,7 @@ async def test_status_shows_the_problems_of_a_migration_and_health_shows_them_on
     pacs.add("1.1", 2)
     pacs.broken = {"1.1.1.2"}
     await migrate(nord.service.migration)
-    for shown in (await nord.service.status.report(), await nord.service.health.report()):
+    for shown in (await nord.service.health.status(), await nord.service.health.report()):
         (problem,) = [each for each in shown.troubles if "migration" in each.what]
         assert "could not copy 1 study" in problem.what
         assert shown.level is Health.DEGRADED

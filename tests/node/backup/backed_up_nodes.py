@@ -4,12 +4,20 @@ import shutil
 from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 
+from meshpacs.node.backup import backup
 from meshpacs.node.backup import folder as backup_folder
 from meshpacs.node.backup.backup import BackupDone, back_up
 from meshpacs.node.backup.restore import restore
 from tests.node.whole_nodes import LocalNode
+
+
+@pytest.fixture
+def own_backup_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let backups count, although a test has only one disk."""
+    monkeypatch.setattr(backup, "share_disk", lambda *_: False)
 
 
 def quiet(_done: int, _total: int) -> None:

@@ -20,7 +20,13 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.health.views import PeerState
 from meshpacs.node.replication.intervals import Intervals
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.node.backup.backed_up_nodes import lose_and_restore, quiet, save, uid
+from tests.node.backup.backed_up_nodes import (
+    lose_and_restore,
+    own_backup_disk,  # noqa: F401
+    quiet,
+    save,
+    uid,
+)
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
 from tests.waiting import until
 
@@ -337,6 +343,7 @@ async def test_a_folder_that_cannot_have_the_backup_is_refused(tmp_path):
         await save(nord, disk, new=True)
 
 
+@pytest.mark.usefixtures("own_backup_disk")
 async def test_health_reports_an_old_backup(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

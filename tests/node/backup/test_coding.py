@@ -19,9 +19,15 @@ from meshpacs.node.backup.old_home import OldHome
 from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.s3.setup import S3Setup
 from tests.node.backup import backed_up_nodes
-from tests.node.backup.backed_up_nodes import quiet, uid
+from tests.node.backup.backed_up_nodes import (
+    own_backup_disk,  # noqa: F401
+    quiet,
+    uid,
+)
 from tests.node.backup.test_backup import images_in
 from tests.node.whole_nodes import local_mesh, study, uids
+
+pytestmark = pytest.mark.usefixtures("own_backup_disk")
 
 OTHER = BucketKey(bytes(32))
 

@@ -14,7 +14,13 @@ from meshpacs.node.health.views import PeerState
 from meshpacs.node.outgoing.gate import OtherMember
 from meshpacs.node.s3.setup import S3Setup
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.node.backup.backed_up_nodes import lose_and_restore, quiet, save, uid
+from tests.node.backup.backed_up_nodes import (
+    lose_and_restore,
+    own_backup_disk,  # noqa: F401
+    quiet,
+    save,
+    uid,
+)
 from tests.node.backup.test_backup import only_image, replace_archive_disk
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids, wait_for_state
 from tests.waiting import until
@@ -268,6 +274,7 @@ async def test_an_erased_image_and_a_copy_that_its_owner_restricted_are_not_rest
         )
 
 
+@pytest.mark.usefixtures("own_backup_disk")
 async def test_an_emptied_archive_is_reported_also_without_replication(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord, folder = await mesh.founder(copies_least=0), tmp_path / "backup"

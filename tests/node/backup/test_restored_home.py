@@ -13,7 +13,6 @@ from meshpacs.mesh.signed_notes import erasure_steps
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.backup import restored_home
 from meshpacs.node.backup.restored_home import AwaitsNotes
-from meshpacs.node.core.checks import Report
 from meshpacs.node.outgoing.gate import (
     LinkVisitor,
     LocalUser,
@@ -21,12 +20,17 @@ from meshpacs.node.outgoing.gate import (
 )
 from meshpacs.node.signed_notes import exchange
 from meshpacs.query.query import Query, Status
-from tests.node.backup.backed_up_nodes import lose_and_restore, save, uid
+from tests.node.backup.backed_up_nodes import (
+    lose_and_restore,
+    own_backup_disk,  # noqa: F401
+    save,
+    uid,
+)
 from tests.node.replication.copy_counts import COPYING
 from tests.node.whole_nodes import local_mesh, study, uids
 from tests.waiting import until
 
-pytestmark = pytest.mark.expensive
+pytestmark = [pytest.mark.expensive, pytest.mark.usefixtures("own_backup_disk")]
 
 
 async def test_members_get_nothing_until_later_restrictions_are_back(tmp_path, monkeypatch):
@@ -104,7 +108,7 @@ async def test_a_clinic_that_has_missed_a_restriction_does_not_end_the_wait(tmp_
         assert uids(await north.find()) == [uid(1)]
         assert not await north.service.decisions.settled(made_us=0)
         assert "has not heard from all clinics" in str([*restore_warning(north.home)])
-        assert "has heard from South" in str(await north.context.checks.run(Report.RISKS))
+        assert "has heard from South" in str(await north.context.checks.run())
 
         reader = OtherMember(west.context.node)
         await west.stop()
@@ -180,7 +184,7 @@ async def test_a_clean_stop_counts_only_after_a_member_has_answered_and_while_it
         await south.stop()
         await lose_and_restore(north, tmp_path / "backup")
         restored = north.service.restored_home
-        assert "heard from South, West" in str([*restored.risks()])
+        assert "heard from South, West" in str([*restored.problems()])
         assert "restrict --list" in str([*restored.problems()])
 
         async def covered():

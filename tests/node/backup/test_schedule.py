@@ -12,9 +12,15 @@ from meshpacs.node.backup.backup import last_good_backup_us, note_made
 from meshpacs.node.backup.restore import check
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import Config
-from tests.node.backup.backed_up_nodes import lose_and_restore, save
+from tests.node.backup.backed_up_nodes import (
+    lose_and_restore,
+    own_backup_disk,  # noqa: F401
+    save,
+)
 from tests.node.whole_nodes import local_mesh, study
 from tests.waiting import until
+
+pytestmark = pytest.mark.usefixtures("own_backup_disk")
 
 DAY_US = 86_400_000_000
 
@@ -46,7 +52,7 @@ async def test_a_due_backup_is_made_and_a_failed_one_is_a_problem(tmp_path, monk
         await node.change_settings({"backup.folder": f"{folder}/"})
         await until(lambda: schedule.made_us and schedule.progress is None)
         assert "does not count" in " ".join(await failures())
-        assert not last_good_backup_us(north.home, schedule.made_us)
+        assert not last_good_backup_us(north.home, north.context.config.config, schedule.made_us)
         paper = S3HomeFiles(north.home.folder).key()
         S3HomeFiles(north.home.folder).note_on_paper(paper)
         assert check(folder, lambda *_: None, key=paper).record.images == 1

@@ -181,6 +181,7 @@ def test_every_key_of_the_file_takes_effect():
         readers_browse=("Ost",),
         readers_names_per_day=7,
         backup_encrypt=False,
+        backup_copied=True,
         readers_patients_per_hour=8,
         readers_blocked=("West",),
         research_count_for=("Lab",),

@@ -8,7 +8,6 @@ import pytest
 import trio
 
 from meshpacs.archive import vacuum
-from meshpacs.node.core.checks import Report
 from meshpacs.node.erasure import compaction
 from tests.node.erasure.erasing_nodes import pass_a_week
 from tests.node.erasure.test_erasures import FILES, erase
@@ -56,7 +55,7 @@ async def test_compaction_is_daily_at_most_and_reported_when_overdue(tmp_path, m
 
         async def has_notice():
             await part.worker.catch_up()
-            problems = await nord.context.checks.run(Report.HEALTH)
+            problems = await nord.context.checks.run()
             return any("Erased names" in problem.what for problem in problems)
 
         await part.request()

@@ -66,13 +66,14 @@ def test_what_many_clinics_see_elsewhere_is_one_problem(code):
     many = view_of(clinic(1), *(clinic(number, code) for number in range(2, 20)))
     (one,) = view_of(clinic(1), clinic(7, code)).troubles
     assert [each.identity for each in many.troubles] == [one.identity]
-    assert {row.level for row in many.clinics} == {Health.FINE}
+    assert [row.level for row in many.clinics] == [Health.FINE] * 2 + [Health.DEGRADED] * 18
+    assert view_of(clinic(1), clinic(2, code, state=ReportState.OFF)).level is Health.FINE
     assert clinics_view(clinic(0, code), (), [clinic(2, code)], NOW_US).troubles == ()
 
 
 def test_a_problem_that_the_verdict_has_is_not_repeated():
     view = view_of(clinic(1, ProblemCode(ProblemKind.DISK_FULL, 2), verdict=Verdict.DISK_FULL))
-    assert (view.level, len(view.own_troubles), view.troubles) == (Health.BROKEN, 1, ())
+    assert (view.level, view.troubles) == (Health.BROKEN, ())
 
 
 @pytest.mark.parametrize("state", [each for each in ReportState if each is not ReportState.CURRENT])

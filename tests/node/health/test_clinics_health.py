@@ -7,7 +7,6 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
 from meshpacs.mesh.protocol.messages import AskHealth, ClinicHealth, HealthReport, ProblemCode
-from meshpacs.node.core.checks import Report
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.member_requests import request
 from meshpacs.node.health import health_sharing
@@ -66,7 +65,7 @@ async def test_the_founder_sees_kinds_and_figures_but_no_text(pair, tmp_path):
     row = await asked(north, south)
     assert (row.level, row.last_image_us, row.backup_us) == (Health.FINE, 0, 0)
     await south.take_in(tmp_path / "in", {"1.dcm": study(1)})
-    south.context.checks.add(Report.HEALTH, lambda: [FAULT])
+    south.context.checks.add(lambda: [FAULT])
     row = await asked(north, south)
     assert [each.kind for each in row.kinds] == ["other", "no_backup"]
     assert row.last_image_us > 0 < row.disk_free_bytes
@@ -132,7 +131,7 @@ async def test_changes_and_a_withdrawal_arrive_unasked_even_after_a_restart(pair
         nursery.cancel_scope.cancel()
     await south.stop()
     await south.start()
-    south.context.checks.add(Report.HEALTH, lambda: faults, kind=ProblemKind.WORKER)
+    south.context.checks.add(lambda: faults, kind=ProblemKind.WORKER)
     async with trio.open_nursery() as nursery:
         await nursery.start(south.service.health_sharing.worker.run)
         await is_known(north, south, ReportState.CURRENT, "worker")
@@ -148,7 +147,7 @@ async def test_changes_and_a_withdrawal_arrive_unasked_even_after_a_restart(pair
 
 async def test_a_last_report_outlasts_restarts_but_not_a_revocation(pair):
     north, south = pair
-    south.context.checks.add(Report.HEALTH, lambda: [FAULT])
+    south.context.checks.add(lambda: [FAULT])
     before, (problem,) = (
         await asked(north, south),
         (await north.service.clinics.last_known()).troubles,
@@ -194,14 +193,14 @@ async def test_an_assessment_that_hangs_is_a_problem(pair, monkeypatch):
     assert [each.kind for each in row.kinds] == ["checks"]
 
 
-async def test_an_absent_member_is_no_problem_of_those_that_miss_it(mesh, pair):
+async def test_an_absent_member_is_listed_once_although_all_miss_it(mesh, pair):
     north, south = pair
     east = await mesh.member("East", north)
     await has_verdict(south, "East", Verdict.ONLINE)
     await east.stop()
     for node in pair:
         await has_verdict(node, "East", Verdict.STOPPED, absent=True)
-    assert (await asked(north, south)).level is Health.FINE
+    assert [each.label for each in (await asked(north, south)).kinds] == ["East: absent or faulty"]
     view = await north.service.clinics.last_known()
     assert (len(view.own_troubles), view.troubles) == (1, ())
 

@@ -18,19 +18,21 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import short
 from meshpacs.common.problems import Health
 from meshpacs.mesh.roster_store import RosterLog
+from meshpacs.node.health import health_reporter
 from meshpacs.node.health import status_reporter as status_module
-from meshpacs.node.health.views import PeerState
+from meshpacs.node.health.views import PeerState, Verdict
 from meshpacs.query.query import Status
+from tests.node.health.monitored_nodes import has_verdict
 from tests.node.whole_nodes import local_mesh, study, wait_for_state
 
 
-async def test_a_lone_founder_is_fine(tmp_path):
+async def test_a_lone_founder_shows_its_details(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         await nord.take_in(tmp_path / "in", {"a": study(1), "b": study(2)})
         nord.home.write_running({"http": "127.0.0.1:7118", "dicom": ["127.0.0.1:11112"]})
-        status = await nord.service.status.report()
-        assert (status.level, status.troubles) == (Health.FINE, ())
+        status = await nord.service.health.status()
+        assert status.troubles == status.risks, "it only lacks a backup"
         assert (status.name, status.mesh_name, status.founder) == ("Nord", "Verbund", True)
         assert (status.archive.studies, status.archive.instances) == (2, 2)
         assert status.archive.bytes > 0
@@ -50,7 +52,7 @@ async def test_the_status_is_reported_if_the_addresses_cannot_be_read(tmp_path, 
         nord = await mesh.founder()
         with monkeypatch.context() as patch:
             patch.setattr(type(nord.home), "running", fails)
-            status = await nord.service.status.report()
+            status = await nord.service.health.status()
         assert [view.purpose for view in status.reach] == ["mesh"]
 
 
@@ -58,12 +60,12 @@ async def test_a_stopped_member_degrades_the_status(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
-        assert (await nord.service.status.report()).level is Health.FINE
+        assert (await nord.service.health.status()).level is Health.FINE
         await sued.stop()
         with trio.fail_after(60):
             while (await nord.service.status.peers())[0].state is not PeerState.UNREACHABLE:
                 await trio.testing.wait_all_tasks_blocked(0.01)
-        status = await nord.service.status.report()
+        status = await nord.service.health.status()
         assert status.level is Health.DEGRADED
         assert "Sued cannot be reached" in status.troubles[0].what
         assert status.troubles[0].mend
@@ -78,7 +80,7 @@ async def test_an_archive_that_cannot_be_read_or_written_is_broken(tmp_path, mon
         for method in ("counts", "check_disk"):
             with monkeypatch.context() as patch:
                 patch.setattr(Archive, method, fails)
-                status = await nord.service.status.report()
+                status = await nord.service.health.status()
             assert status.level is Health.BROKEN
             assert status.troubles[0].what.endswith("The disk does not answer.")
 
@@ -93,7 +95,7 @@ async def test_a_node_whose_archive_is_not_mounted_says_so_instead_of_having_no_
         archive, disk = nord.home.archive, tmp_path / "disk"
         archive.rename(disk)
         await nord.start()
-        for report in (await nord.service.status.report(), await nord.service.health.report()):
+        for report in (await nord.service.health.status(), await nord.service.health.report()):
             assert report.level is Health.BROKEN
             troubles = [trouble for trouble in report.troubles if trouble.level is Health.BROKEN]
             assert ["not mounted" in trouble.what for trouble in troubles] == [True]
@@ -111,11 +113,12 @@ async def test_a_node_whose_archive_is_not_mounted_says_so_instead_of_having_no_
         await nord.stop()
         disk.rename(archive)
         await nord.start()
-        assert (await nord.service.status.report()).archive.studies == 1
+        assert (await nord.service.health.status()).archive.studies == 1
         archive.rename(disk)
-        assert (await nord.service.status.report()).archive.disk is DiskState.MISSING
+        assert (await nord.service.health.status()).archive.disk is DiskState.MISSING
         disk.rename(archive)
-        assert (await nord.service.status.report()).level is Health.FINE
+        status = await nord.service.health.status()
+        assert (status.archive.disk, status.troubles) == (DiskState.FINE, status.risks)
 
 
 @pytest.mark.expensive
@@ -138,16 +141,20 @@ async def test_a_copied_home_that_runs_beside_the_original_is_named_at_both_and_
         assert found.report is not None
         assert Status.DUPLICATED in {member.status for member in found.report.members}
         assert not found.complete
+        await has_verdict(sued, "Nord", Verdict.SILENT, absent=True)
+        for node in (sued, copy):
+            (problem,) = await troubles(node)
+            assert problem.what.startswith("This home runs twice")
 
 
 async def troubles(node):
-    return (await node.service.status.report()).troubles
+    return (await node.service.health.status()).troubles
 
 
 async def test_a_disk_that_does_not_answer_is_reported_before_a_command_gives_up(
     tmp_path, monkeypatch
 ):
-    assert disk_monitor.STUCK_S < status_module.ARCHIVE_S < ANSWER_S
+    assert disk_monitor.STUCK_S < status_module.ARCHIVE_S < health_reporter.STATUS_S < ANSWER_S
     disk_answers = threading.Event()
     monkeypatch.setattr(disk_monitor, "STUCK_S", 0.2)
     monkeypatch.setattr(status_module, "ARCHIVE_S", 0.3)
@@ -157,7 +164,7 @@ async def test_a_disk_that_does_not_answer_is_reported_before_a_command_gives_up
         monkeypatch.setattr(Archive, "counts", lambda *_, **__: disk_answers.wait())
         try:
             with trio.fail_after(60):
-                status = await nord.service.status.report()
+                status = await nord.service.health.status()
         finally:
             disk_answers.set()
         assert status.level is Health.BROKEN
@@ -172,7 +179,7 @@ async def test_little_disk_space_is_reported(tmp_path, monkeypatch):
     monkeypatch.setattr(disk_monitor, "LOW_DISK_BYTES", 2**60)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
-        status = await nord.service.status.report()
+        status = await nord.service.health.status()
         assert status.level is Health.DEGRADED
         assert "MiB more can be stored" in status.troubles[0].what
         assert status.archive.disk is DiskState.LOW
@@ -192,7 +199,7 @@ async def test_lost_instances_are_reported(tmp_path):
         if entry is not None:
             with pytest.raises(Exception, match="cannot be read"):
                 Contents(archive).read_leaf(entry.root, 0)
-        status = await nord.service.status.report()
+        status = await nord.service.health.status()
         assert any(
             "missing from the disk (1 in all)" in trouble.what for trouble in status.troubles
         )
@@ -205,7 +212,7 @@ async def test_repairs_of_the_last_start_are_reported(tmp_path):
         with nord.home.roster_log.open("ab") as log:
             log.write(b"\0\0\0\7torn")
         await nord.start()
-        (reported,) = (await nord.service.status.report()).archive.repaired
+        (reported,) = (await nord.service.health.status()).archive.repaired
         assert "roster.log were torn" in reported
 
 
@@ -223,7 +230,7 @@ async def test_the_wrong_clock_of_a_peer_is_reported(tmp_path):
             return None, []
 
         await nord.context.engine_driver.call(off)
-        (trouble,) = (await nord.service.status.report()).troubles
+        (trouble,) = (await nord.service.health.status()).troubles
         assert trouble.what.startswith("The clock of Sued has been 90 s behind this one since ")
         assert "NTP" in trouble.mend
 
@@ -233,7 +240,7 @@ async def test_a_roster_that_cannot_be_written_is_broken(tmp_path):
         nord = await mesh.founder()
         await nord.context.roster_store.settled()
         nord.context.roster_store.problem = LocalFault("It could not be written.", "Make room.")
-        status = await nord.service.status.report()
+        status = await nord.service.health.status()
         assert status.level is Health.BROKEN
         await nord.stop()
 
@@ -274,9 +281,9 @@ async def test_members_with_the_same_name_are_reported_and_shown_with_their_ids(
         await impostor.service.reload()
         ids = {short(node.service.node) for node in (sued, impostor)}
         with trio.fail_after(60):
-            while (await nord.service.status.report()).level is Health.FINE:
+            while (await nord.service.health.status()).level is Health.FINE:
                 await trio.testing.wait_all_tasks_blocked(0.01)
-        (trouble,) = (await nord.service.status.report()).troubles
+        (trouble,) = (await nord.service.health.status()).troubles
         assert "same name" in trouble.what
         assert all(node in trouble.what for node in ids)
         shown = [peer.name for peer in await nord.service.status.peers()]

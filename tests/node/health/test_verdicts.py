@@ -9,7 +9,7 @@ import trio
 from meshpacs.admin_client import wording
 from meshpacs.archive.archive import Archive
 from meshpacs.cli.commands.peers import detail_lines, peer_lines
-from meshpacs.cli.commands.status import problem_lines
+from meshpacs.cli.commands.status import exit_code, problem_lines
 from meshpacs.common.disk import DiskFull, DiskReadOnly
 from meshpacs.common.ids import HOUR_S, SECOND
 from meshpacs.common.members import Member, Role
@@ -59,10 +59,11 @@ async def _assert_all_agree(browser, verdict, level):
         page = (await browser.get(f"/mesh?clinic={peer.node.hex()}")).body.decode()
         assert peer.finding.mend in page
         assert peer.usual_hours[0] in page
-    of_status = Health.DEGRADED if verdict is Verdict.CLOSED else level
-    for view, its in ((await node.status.report(), of_status), (await node.health.report(), level)):
-        assert (view.level, [each.verdict for each in view.members]) == (its, [verdict])
-        assert [each.identity for each in view.troubles] == [peer.finding.identity] * its
+    status = await node.health.status()
+    assert exit_code(to_json(status)) == (1 if verdict is Verdict.CLOSED else level)
+    for view in (status, await node.health.report()):
+        assert (view.level, [each.verdict for each in view.members]) == (level, [verdict])
+        assert [each.identity for each in view.troubles] == [peer.finding.identity] * level
         assert ("degraded" in next(problem_lines(to_json(view))).text) == (level is Health.DEGRADED)
     page = unescape((await browser.get("/mesh")).body.decode())
     assert f"Sued</bdi></a></td> <td>{words}" in " ".join(page.split())

@@ -33,10 +33,10 @@ async def test_only_a_home_without_an_issuer_is_asked_for_one_and_stays_fine(tmp
         old = await mesh.founder(issuer="")
         new = await mesh.member("Sued", old)
         assert new.service.patients.own_issuer == default_issuer("Sued", new.context.node)
-        assert (await new.service.status.report()).troubles == ()
-        status = await old.service.status.report()
-        assert status.level is Health.FINE
-        assert f"dicom.issuer={default_issuer('Nord', old.context.node)}" in status.troubles[0].mend
+        assert "dicom.issuer" not in str((await new.service.health.report()).notes)
+        health = await old.service.health.report()
+        assert health.level is Health.FINE
+        assert f"dicom.issuer={default_issuer('Nord', old.context.node)}" in str(health.notes)
 
 
 @pytest.mark.expensive

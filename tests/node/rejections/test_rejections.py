@@ -89,7 +89,7 @@ async def test_the_note_of_another_ae_waits_for_a_user(node):
     rejections = node.service.rejections
     await send(node, note(), "VIEWER")
     assert (images(node), state(node)) == ([WRONG, RIGHT], "waiting")
-    assert any("rejection note" in p.what for p in (await node.service.status.report()).troubles)
+    assert any("rejection note" in p.what for p in (await node.service.health.status()).troubles)
     await rejections.dismiss(NOTE)
     assert (images(node), rejections.problems()) == ([WRONG, RIGHT], ())
     await rejections.accept(NOTE)

@@ -187,7 +187,7 @@ async def test_status_and_health_know_of_a_failed_read_at_once(
     with away():
         with pytest.raises(MeshError):
             await exported(nord, 1)
-        for report in (await nord.service.status.report(), await nord.service.health.report()):
+        for report in (await nord.service.health.status(), await nord.service.health.report()):
             assert sum("S3 store cannot be reached" in e.what for e in report.troubles) == 1
     await until(lambda: not [*nord.service.s3.problems()])
 

@@ -9,7 +9,6 @@ from meshpacs.common.members import Role
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
-from meshpacs.node.core.checks import Report
 from meshpacs.node.health.clinic_views import ClinicsView
 from meshpacs.node.health.views import Verdict
 from meshpacs.query.query import Status
@@ -122,7 +121,7 @@ async def test_only_administrators_see_shared_health_and_unknown_is_never_green(
         north = await mesh.founder("North")
         south = await mesh.member("South", north)
         fault = Problem(Health.DEGRADED, "The backup has failed.")
-        south.context.checks.add(Report.HEALTH, lambda: [fault], kind=ProblemKind.BACKUP_FAILED)
+        south.context.checks.add(lambda: [fault], kind=ProblemKind.BACKUP_FAILED)
         await south.service.health.report()
         await north.service.clinics.ask(30)
 
@@ -154,12 +153,12 @@ async def test_a_notice_shows_its_subject_and_folds_only_its_remedy(tmp_path, mo
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         notes = (Problem(Health.FINE, "The lamp is dim.", "Change the bulb."),)
-        health = replace(await nord.service.health.report(), notes=notes)
+        health = replace(await nord.service.health.status(), notes=notes)
 
         async def report(_self):
             return health
 
-        monkeypatch.setattr(type(nord.service.health), "report", report)
+        monkeypatch.setattr(type(nord.service.health), "status", report)
         browser = Browser(nord.service, tmp_path)
         await browser.sign_in()
         shown = (await browser.get("/mesh")).body.decode()

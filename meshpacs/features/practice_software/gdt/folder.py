@@ -24,7 +24,6 @@ from meshpacs.features.practice_software.gdt.records import (
 )
 from meshpacs.features.practice_software.gdt.requests import GdtRequests, file_name
 from meshpacs.features.practice_software.gdt.result_files import folder_fault
-from meshpacs.node.core.checks import Report
 from meshpacs.node.core.config import Config
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
@@ -56,7 +55,7 @@ class GdtFolder(Component):
         self.worker = Worker(
             "gdt_folder", self._look, POLL_S, retry_s=(POLL_S, 5.0), own_event="gdt_folder_failed"
         )
-        self._node.context.checks.add(Report.HEALTH, self._problems, kind=ProblemKind.ORDERS)
+        self._node.context.checks.add(self._problems, kind=ProblemKind.ORDERS)
 
     def _problems(self) -> list[Problem]:
         fault = self.worker.fault

@@ -6,7 +6,7 @@ from meshpacs.common.phrases import joined
 from meshpacs.common.problems import NO_ACTION, Health
 from meshpacs.common.structs import Frozen
 from meshpacs.node.health.history_views import MemberHistoryView
-from meshpacs.node.health.views import PeerState, PeerView, StatusView, Verdict
+from meshpacs.node.health.views import NodeView, PeerState, PeerView, Verdict
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.web.page.texts import Texts
 
@@ -51,7 +51,7 @@ class Clinic(Frozen):
         return self.verdict or texts("mesh.relay" if self.is_relay else "verdicts.online")
 
 
-def own_clinic(texts: Texts, status: StatusView, copies: CopiesView) -> Clinic:
+def own_clinic(texts: Texts, status: NodeView, copies: CopiesView) -> Clinic:
     """This node's clinic."""
     archive = status.archive
     facts = [(texts("mesh.studies"), texts.number(archive.studies))]

@@ -49,8 +49,6 @@ class MeshViews(Views):
 
     def __init__(self, writer: PageWriter) -> None:
         super().__init__(writer)
-        self._count = 0
-        self._counted_s = -COUNT_S
         self._asked_s = -inf
         self._ring = Ring()
 
@@ -73,17 +71,10 @@ class MeshViews(Views):
     @get("/mesh/troubles")
     async def count(self, request: Request) -> Response:
         """The number of problems, for the navigation."""
-        if trio.current_time() - self._counted_s > COUNT_S:
-            health = await self._node.health.report()
-            self._note_count(len(health.troubles))
-        count = self._count
+        count = len(await self._node.health.troubles(COUNT_S))
         if _sees_all_clinics(request):
             count += len((await self._node.clinics.last_known()).troubles)
         return HTMLResponse(str(count or ""), headers=HEADERS)
-
-    def _note_count(self, count: int) -> None:
-        self._count = count
-        self._counted_s = trio.current_time()
 
     @post("/mesh/test", effect=Effect.READS)
     async def test_query(self, request: Request) -> Response:
@@ -142,10 +133,9 @@ class MeshViews(Views):
         if len(peers) < MAX_MONITORED_MEMBERS:
             overlay = await node.status.overlay(OVERLAY_S, OVERLAY_WAIT_S)
             peers = overlay.peers
-        health = await node.health.report()
-        status = await node.status.report()
+        status = await node.health.status()
+        reports = await self._health_reports() if _sees_all_clinics(request) else None
         copies = await node.copies.overview()
-        self._note_count(len(health.troubles))
         node.history.note_storage(status, copies)
         history = await node.history.view()
         seen = {member.node: member for member in history.members}
@@ -154,15 +144,14 @@ class MeshViews(Views):
             own_clinic(texts, status, copies),
             *(other_clinic(texts, p, members.get(p.node), seen.get(p.node)) for p in peers),
         ]
-        reports = await self._health_reports() if _sees_all_clinics(request) else None
         clinics = list(with_health(clinics, reports))
-        problems = [*health.troubles, *(reports.troubles if reports else ())]
+        problems = [*status.troubles, *(reports.troubles if reports else ())]
         on_cards = {peer.finding.identity for peer in peers}
         names = {clinic.node: clinic.name for clinic in clinics}
         return {
             "summary": summary(texts, clinics, reports, problems=len(problems)),
-            "problems": sorted(problems, key=lambda problem: -problem.level),
-            "notes": [note for note in health.notes if note.identity not in on_cards],
+            "problems": problems,
+            "notes": [note for note in status.notes if note.identity not in on_cards],
             "reports": reports,
             "age": partial(texts.age, now_us=time.time_ns() // 1000),
             "expiries": EXPIRY_S,

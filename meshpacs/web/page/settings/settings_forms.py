@@ -25,7 +25,13 @@ from meshpacs.dicom.tls_key_store import (
 from meshpacs.dicom.x509_certificates import as_pem, expiry_us, fingerprint_of, hosts_of
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.backup.backup import check_is_no_file, encrypted_backups, lacks_paper
+from meshpacs.node.backup.backup import (
+    check_is_no_file,
+    encrypted_backups,
+    lacks_paper,
+    on_archive_disk,
+    same_disk_note,
+)
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import (
     DEFAULTS,
@@ -357,8 +363,12 @@ class BackupForm(Form):
         context = self.node.context
         schedule = self.node.backup_schedule
         folder = context.config.config.backup_folder
+        is_on_archive_disk = str(Path(folder)) in on_archive_disk(
+            context.home, context.config.config
+        )
         return {
             "weekdays": WEEKDAYS,
+            "same_disk": same_disk_note(folder) if is_on_archive_disk else None,
             "folder": folder,
             "is_encrypted": str(Path(folder)) in encrypted_backups(context.home),
             "lacks_paper": lacks_paper(context.home, context.config.config),

@@ -9,7 +9,6 @@ import pytest
 from meshpacs.common import workers
 from meshpacs.features.practice_software.gdt import folder
 from meshpacs.features.practice_software.gdt.records import Extent, Field, extent_of, read_records
-from meshpacs.node.core.checks import Report
 from meshpacs.web.app import web_app
 from tests.features.practice_software.results.practice import gdt_fields, gdt_file, practice_at
 from tests.web.page.browser import Browser
@@ -163,7 +162,7 @@ async def test_counted_results_wait_while_the_folder_is_absent(practice, tmp_pat
     await practice.node.service.reports.sign("1.2.3", "Fine.", signer="Dr. A")
     assert await practice.settle() == ["waiting"] * 2
     await practice.gdt.worker.catch_up()
-    assert "The GDT folder" in str(await practice.node.context.checks.run(Report.HEALTH))
+    assert "The GDT folder" in str(await practice.node.context.checks.run())
     await practice.set({"gdt.results_folder": str(tmp_path)})
     await practice.settle()
     assert gdt_fields((tmp_path / "PRAXIS_SONO.002").read_bytes(), "cp1252")[3101] == ["Müller"]
