@@ -12,6 +12,7 @@ from io import BytesIO, FileIO
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, TypeVar
 
+from meshpacs.common import quoting
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Reason, Refused, Unavailable
 from meshpacs.common.mounts import network_fault, network_type
 
@@ -200,8 +201,8 @@ def read_secret(path: Path) -> bytes:
         if sys.platform != "win32" and path.stat().st_mode & 0o077:
             # An SMB mount has fixed modes, which `chmod` does not change.
             raise network_fault(path.parent) or LocalFault(
-                "{path} can be read by others than its owner.", "Run `chmod 600 {path}`."
-            ).format(path=path)
+                "{path} can be read by others than its owner.", "Run `chmod 600 {quoted}`."
+            ).format(path=path, quoted=quoting.quote(str(path)))
         return read_file(path)
     except FileNotFoundError as error:
         raise LocalFault("{path} is missing.", "Restore this file from a backup.").format(

@@ -24,6 +24,7 @@ from urllib.parse import quote, unquote
 
 import trio
 
+from meshpacs.common import quoting
 from meshpacs.common.addresses import is_wildcard, parse_address
 from meshpacs.common.disk import make_folder, read_secret, write_durably, write_secret
 from meshpacs.common.errors import LocalFault
@@ -449,7 +450,8 @@ def credential_problems(
         yield from _expiry(phrase("This node's authority"), credentials.authority, mend, now_us)
     for name, certificates in credentials.trusted.items():
         mend = phrase(
-            "Get its new one, and run `meshpacs dicom tls trust {name!r} FILE`.", name=name
+            "Get its new one, and run `meshpacs dicom tls trust {quoted} FILE`.",
+            quoted=quoting.quote(name),
         )
         for certificate in certificates:
             yield from _expiry(

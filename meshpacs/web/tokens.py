@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from enum import StrEnum
 from pathlib import Path
 
+from meshpacs.common import quoting
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.json_file import JsonFile, WatchedFile
@@ -87,8 +88,8 @@ def add_token(file: Path, name: str, role: TokenRole, days: int | None = None) -
         if any(token.name == name for token in tokens):
             raise LocalFault(
                 "{name!r} already has a token.",
-                "Remove it with `meshpacs token remove {name}`, or choose another name.",
-            ).format(name=name)
+                "Remove it with `meshpacs token remove {quoted}`, or choose another name.",
+            ).format(name=name, quoted=quoting.quote(name))
         if len(tokens) >= MAX_TOKENS:
             raise LocalFault("There are {n} tokens.", "Remove those that nobody uses.").format(
                 n=len(tokens)

@@ -16,6 +16,7 @@ from typing import Any, Literal
 from nacl.exceptions import InvalidkeyError
 from nacl.pwhash import argon2id
 
+from meshpacs.common import quoting
 from meshpacs.common.acting_user import TOKEN_PREFIX
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
@@ -165,8 +166,8 @@ def add_user(
         if (known := _find(users, name)) is not None:
             raise LocalFault(
                 "The user {name!r} already exists.",
-                "Remove it with `meshpacs user remove {name}`, or choose another name.",
-            ).format(name=known.name)
+                "Remove it with `meshpacs user remove {quoted}`, or choose another name.",
+            ).format(name=known.name, quoted=quoting.quote(known.name))
         if len(users) >= MAX_USERS:
             raise LocalFault("There are {n} users.", "Remove those who have left.").format(
                 n=len(users)

@@ -19,6 +19,9 @@ DENIED = ("AccessDenied", "403")
 
 FULL = ("QuotaExceeded", "XMinioStorageFull", "XMinioAdminBucketQuotaExceeded")
 
+FULL_WORDS = ("quota is reached", "storage cap exceeded")
+"""What Garage and Backblaze B2 say in the message of an `AccessDenied`."""
+
 BUSY = ("SlowDown", "ServiceUnavailable", "503")
 
 MAX_SKEW_S = 15 * 60
@@ -56,10 +59,15 @@ def _refusal(code: str, status: int, message: str, skew_s: float) -> BucketUnava
             else "The clocks of this host and of the S3 store differ.",
             "Correct the clock that is wrong, preferably with NTP.",
         ).format(minutes=round(skew_s / 60))
-    if code in FULL or status == 507:
+    if code in FULL or status == 507 or any(words in message for words in FULL_WORDS):
         return BucketUnavailable(
             "The S3 bucket is full, or has reached its quota.",
             "Raise the quota, or add space to the store.",
+        )
+    if "cap exceeded" in message:  # Backblaze B2 also limits downloads and requests
+        return BucketUnavailable(
+            "The S3 account has reached its cap on downloads or requests.",
+            "Raise the cap at the provider.",
         )
     if "object lock" in message or "worm protected" in message:
         return ObjectLocked("Object Lock forbids deleting an object in the S3 bucket.", UNLOCK)

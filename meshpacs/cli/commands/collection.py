@@ -22,6 +22,7 @@ from meshpacs.cli.review import (
 )
 from meshpacs.cli.tables import Table
 from meshpacs.cli.typed_options import DAY_AHEAD, read_query
+from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
 
@@ -189,7 +190,7 @@ def review(
     if not reviewed["instances"]:
         yield "Nothing would leave."
     elif not review.save:
-        yield f"Then: `meshpacs collection release {name}`."
+        yield f"Then: `meshpacs collection release {quoting.quote(name)}`."
 
 
 @node_command(collection)
@@ -317,7 +318,8 @@ def _own_lines(view: Json) -> Lines:
     own = from_json(OwnPartView, view["own"])
     yield from request_findings(own)
     if view["community"] and own.decision == "waiting":
-        yield f"Next: `meshpacs collection accept {name}`, or decline."
+        yield f"Next: `meshpacs collection accept {quoting.quote(name)}`, or decline."
     if own.new_studies and own.decision != "declined":
         matches = f"{count_studies(own.new_studies)} of {plural(own.new_patients, 'patient')}"
-        yield f"Not released: {matches}. Next: `meshpacs collection review {name}`."
+        quoted = quoting.quote(name)
+        yield f"Not released: {matches}. Next: `meshpacs collection review {quoted}`."

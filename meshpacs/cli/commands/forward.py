@@ -10,6 +10,7 @@ from meshpacs.admin_client.wording import clock, count_studies
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, indented
 from meshpacs.cli.typed_options import KEYS
+from meshpacs.common import quoting
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Modalities and users": {"forward": "Send new studies to an AE or a webhook."}}
@@ -112,7 +113,7 @@ def retry(home: Home, **body: object) -> Output:
     yield Answer(document)
     yield (
         f"Marked {count_studies(document['studies'])} for another attempt. "
-        f"`meshpacs forward list {body['name']}` shows the result."
+        f"`meshpacs forward list {quoting.quote(body['name'])}` shows the result."
     )
 
 

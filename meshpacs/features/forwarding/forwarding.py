@@ -6,6 +6,7 @@ from math import inf
 
 import trio
 
+from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.json_file import JsonFile
@@ -394,8 +395,8 @@ class Forwarding(Component):
         if not await sender.unsent(study_uid):
             raise LocalFault(
                 "The rule {name} has nothing to send of the study {uid}.",
-                "`meshpacs forward list {name}` shows its studies.",
-            ).format(name=sender.rule.name, uid=study_uid)
+                "`meshpacs forward list {quoted}` shows its studies.",
+            ).format(name=sender.rule.name, quoted=quoting.quote(sender.rule.name), uid=study_uid)
         return [study_uid]
 
     async def check_not_due(self, study_uid: str) -> None:
@@ -405,8 +406,8 @@ class Forwarding(Component):
             if self.intake.is_receiving(sender.rule, study_uid) or await sender.unsent(study_uid):
                 raise LocalFault(
                     "The rule {name} has yet to forward this study.",
-                    "Wait for that, or run `meshpacs forward dismiss {name} {uid}`.",
-                ).format(name=name, uid=study_uid)
+                    "Wait for that, or run `meshpacs forward dismiss {quoted} {uid}`.",
+                ).format(name=name, quoted=quoting.quote(name), uid=study_uid)
 
     # ------------------------------------------------------------ reports
 
@@ -458,17 +459,26 @@ class Forwarding(Component):
                 late = Problem(
                     Health.DEGRADED,
                     "The forwarding rule {name} is over an hour behind, with {studies}.",
-                    "Check that {to} is running. `meshpacs forward list {name}` has the reason.",
-                ).format(name=view.name, to=view.to, studies=_studies(view.waiting))
+                    "Check that {to} is running. `meshpacs forward list {quoted}` has the reason.",
+                ).format(
+                    name=view.name,
+                    quoted=quoting.quote(view.name),
+                    to=view.to,
+                    studies=_studies(view.waiting),
+                )
                 found.append(late)
             if view.refused or view.held:
                 stuck = Problem(
                     Health.DEGRADED,
                     "The forwarding rule {name} needs a decision about {studies}.",
                     "An administrator settles them under To do on the page. Or see "
-                    "`meshpacs forward list {name}`, and use `meshpacs forward retry` or "
+                    "`meshpacs forward list {quoted}`, and use `meshpacs forward retry` or "
                     "`meshpacs forward dismiss`.",
-                ).format(name=view.name, studies=_studies(view.refused + view.held))
+                ).format(
+                    name=view.name,
+                    quoted=quoting.quote(view.name),
+                    studies=_studies(view.refused + view.held),
+                )
                 found.append(stuck)
         for name, removed_us in self._outdated_us.items():
             if name not in self._senders and now_us - removed_us < GAP_NOTE_US:

@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import trio
 
+from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_MIGRATION_MATCHES
 from meshpacs.common.phrases import joined, phrase
@@ -38,8 +39,8 @@ class AeSource:
         if len(listed) != 1:
             raise LocalFault(
                 "The list of AEs must have exactly one entry {title} with a port.",
-                "Add it with `meshpacs dicom ae add {title} HOST:PORT`.",
-            ).format(title=title)
+                "Add it with `meshpacs dicom ae add {quoted} HOST:PORT`.",
+            ).format(title=title, quoted=quoting.quote(title))
         self._endpoint = endpoint_of(listed[0], own_title, credentials)
         self._private_classes = private_classes
         # C-MOVE is first: its sender proposes what it has stored, so nothing is converted.

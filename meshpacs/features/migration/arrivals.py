@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from meshpacs.archive.index.instance_header import Header
+from meshpacs.common import quoting
 from meshpacs.common.errors import MeshError, Reason, Refused
 from meshpacs.common.ids import Micros
 from meshpacs.common.instances import InstanceEntry
@@ -209,9 +210,10 @@ class Arrivals(Component):
             elif caller.rejected or Service.STORE in caller.refused_services:
                 forbidden = (
                     "This node does not let {title} store from {host}. Allow it with `meshpacs "
-                    "dicom ae add {title} {host} --service store`."
+                    "dicom ae add {entry} --service store`."
                 )
-                reasons.add(phrase(forbidden, title=title, host=caller.host))
+                entry = quoting.join((title, caller.host))
+                reasons.add(phrase(forbidden, title=title, host=caller.host, entry=entry))
         if uids := ", ".join(sorted(filter(is_uid, unknown))[:5]):
             what = "This node refuses the SOP class {uids}. Add it to dicom.private_classes."
             reasons.add(phrase(what, uids=uids))

@@ -43,7 +43,7 @@ BATCH_S = 60.0
 """Seconds that a batch may take."""
 
 RESET_S = 1.0
-"""Seconds to wait for a connection reset after a batch."""
+"""Seconds to wait for a refusal or a connection reset, beyond the time that connecting took."""
 
 AWAY_US = 3600 * SECOND
 """The age at which unsent entries become a problem."""
@@ -61,6 +61,18 @@ class _Position(Mutable):
 
 def _position_file(home: Home) -> Path:
     return home.audit_log / "syslog.json"
+
+
+async def _check_accepted(stream: trio.SSLStream[trio.SocketStream], wait_s: float) -> None:
+    """Raise `BrokenResourceError` if the server ends the connection right after the handshake.
+
+    In TLS 1.3 it refuses a client's certificate only then. Closing TLS would not show that, as
+    OpenSSL takes the fatal alert for the server's own closing.
+    """
+    with trio.move_on_after(wait_s):
+        while await stream.receive_some():
+            pass
+        raise trio.BrokenResourceError("The server has closed the connection before any entry.")
 
 
 async def _send_all(
@@ -148,13 +160,17 @@ class SyslogSender:
     async def _send(self, config: Config, data: bytes) -> None:
         host, port = parse_address(config.access_syslog)
         context = await trio.to_thread.run_sync(self._tls_context, config)
+        began_s = trio.current_time()
         stream = await trio.open_ssl_over_tcp_stream(host, port, ssl_context=context)
         transport = stream.transport_stream
         try:
+            await stream.do_handshake()
+            wait_s = RESET_S + trio.current_time() - began_s
+            await _check_accepted(stream, wait_s)
             closed = await _send_all(stream, data)
             if closed is not None:
                 # rsyslog just closes; if data was unread, its system then resets the connection.
-                await trio.sleep(RESET_S)
+                await trio.sleep(wait_s)
                 reset = transport.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if reset or not isinstance(closed.__cause__, ssl.SSLEOFError):
                     raise closed

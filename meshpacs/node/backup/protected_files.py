@@ -19,6 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from meshpacs.archive.s3.encryption import BucketKey
+from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.home_layout import HomeFile, InBackup, home_file
 from meshpacs.common.text_files import decoded, parse_toml, read_text
@@ -58,12 +59,12 @@ class KeptFile(NamedTuple):
             ).format(name=self.name)
         return LocalFault(
             "{name} in the home is missing or damaged. The backup keeps its last good copy.",
-            "Stop the node, and get it with `meshpacs restore FOLDER --decrypt HOME --file {name}`."
-            " If it was removed on purpose, run `meshpacs backup FOLDER --forget {name}`."
+            "Stop the node, and get it with `meshpacs restore FOLDER --decrypt HOME --file {quoted}`."
+            " If it was removed on purpose, run `meshpacs backup FOLDER --forget {quoted}`."
             if is_encrypted
             else "Stop the node, and copy {copy} there. If it was removed on purpose, run "
-            "`meshpacs backup FOLDER --forget {name}`.",
-        ).format(name=self.name, copy=self.copy)
+            "`meshpacs backup FOLDER --forget {quoted}`.",
+        ).format(name=self.name, quoted=quoting.quote(self.name), copy=self.copy)
 
 
 def keep_good_copies(

@@ -6,7 +6,7 @@ import ssl
 import urllib.request
 from base64 import b64encode
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from email.message import EmailMessage
 from email.utils import localtime, make_msgid
 from html import escape
@@ -28,6 +28,12 @@ SEND_S = 30.0
 """Seconds that a mail server or webhook has to answer."""
 
 SMTP_PORTS = {"smtp": 587, "smtps": 465}
+
+REFUSALS: dict[type[Exception], str] = {
+    smtplib.SMTPHeloError: "the greeting is refused: {reason}",
+    smtplib.SMTPAuthenticationError: "the login is refused: {reason}",
+    smtplib.SMTPSenderRefused: "the sender is refused: {reason}",
+}
 
 REASON_CHARACTERS = 200
 """Maximum characters of a server's reason that are repeated."""
@@ -118,14 +124,15 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
         tls.check_hostname = False
         tls.verify_mode = ssl.CERT_NONE
     try:
-        with (
+        with closing(
             smtplib.SMTP_SSL(host, port, timeout=SEND_S, context=tls)
             if server.scheme == "smtps"
             else smtplib.SMTP(host, port, timeout=SEND_S)
         ) as smtp:
-            smtp.ehlo()
+            _greet(smtp)
             if server.scheme == "smtp" and smtp.has_extn("starttls"):
                 smtp.starttls(context=tls)
+                _greet(smtp)
             elif server.scheme == "smtp" and server.username and not is_loopback(host):
                 raise Unavailable(
                     "The mail server {host}:{port} offers no encryption, so the password was not "
@@ -133,9 +140,11 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
                     "Use smtps:// in notify.smtp, or a mail server that supports STARTTLS.",
                 ).format(host=host, port=port)
             if server.username:
-                smtp.login(unquote(server.username), unquote(server.password or ""))
+                _log_in(smtp, server)
             refused = smtp.send_message(message)
-    except (OSError, ValueError) as error:  # ValueError: e.g. a password with umlauts
+            with suppress(OSError):  # the mail is accepted
+                smtp.quit()
+    except (OSError, ValueError) as error:  # ValueError: e.g. an address with umlauts
         raise Unavailable(
             "The mail server {host}:{port} has not accepted the mail: {cause}.",
             "Check notify.smtp in config.toml, and try `meshpacs notify`.",
@@ -147,25 +156,81 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
         ).format(recipients=_recipients(refused, server))
 
 
+def _greet(smtp: smtplib.SMTP) -> None:
+    """Greet with the host's full name, or else with the socket's address (RFC 5321, 4.1.4).
+
+    smtplib would take the address of the host's short name, which on Debian is a loopback address.
+    Google's relay refuses that.
+    """
+    if smtp.sock and smtp.local_hostname.startswith(("[", "localhost")):
+        address = smtp.sock.getsockname()[0].partition("%")[0]
+        smtp.local_hostname = f"[IPv6:{address}]" if ":" in address else f"[{address}]"
+    code, words = smtp.ehlo()
+    if code >= 500:  # a server without extensions
+        with suppress(smtplib.SMTPServerDisconnected):
+            code, words = smtp.helo()
+    if code != 250:
+        raise smtplib.SMTPHeloError(code, words)
+
+
+def _encoded_login(server: SplitResult) -> tuple[str, str, str]:
+    """The user and the password for AUTH LOGIN, and both for AUTH PLAIN (RFC 4616)."""
+
+    def encoded(text: str) -> str:
+        return b64encode(unquote(text).encode()).decode()
+
+    user, password = server.username or "", server.password or ""
+    return encoded(user), encoded(password), encoded(f"\0{user}\0{password}")
+
+
+def _log_in(smtp: smtplib.SMTP, server: SplitResult) -> None:
+    """Log in once, in UTF-8. smtplib has only ASCII, and repeats a refused login in other ways."""
+    user, password, both = _encoded_login(server)
+    offered = smtp.esmtp_features.get("auth", "").upper().split()
+    if "PLAIN" in offered:
+        code, words = smtp.docmd("AUTH", f"PLAIN {both}")
+    elif "CRAM-MD5" in offered and "LOGIN" not in offered:
+        code, words = smtp.login(unquote(server.username or ""), unquote(server.password or ""))
+    elif offered:
+        code, words = smtp.docmd("AUTH", "LOGIN")
+        for answer in (user, password):
+            if code == 334:
+                code, words = smtp.docmd(answer)
+    else:
+        raise Unavailable(
+            "The mail server offers no login on this port.",
+            "Use its port for submission, usually 587 or 465, or give no user.",
+        )
+    if code not in (235, 503):  # 503: logged in already
+        raise smtplib.SMTPAuthenticationError(code, words)
+
+
+def _mail_reason(code: int, words: bytes | str, server: SplitResult) -> str:
+    _, password, both = _encoded_login(server)
+    return _reason(code, words, (both.rstrip("="), password.rstrip("="), server.password))
+
+
 def _mail_cause(error: Exception, server: SplitResult) -> str:
     match error:
-        case smtplib.SMTPAuthenticationError():  # its text may repeat the encoded password
-            return phrase("wrong user or password")
+        case smtplib.SMTPServerDisconnected():
+            is_silent = isinstance(error.__context__, TimeoutError)
+            return (
+                _cause(error.__context__) if is_silent else phrase("it has closed the connection")
+            )
         case smtplib.SMTPRecipientsRefused():
             return phrase(
                 "the recipients are refused: {recipients}",
                 recipients=_recipients(error.recipients, server),
             )
         case smtplib.SMTPResponseException():
-            reason = _reason(error.smtp_code, error.smtp_error, [server.password])
-            is_sender = isinstance(error, smtplib.SMTPSenderRefused)
-            return phrase("the sender is refused: {reason}", reason=reason) if is_sender else reason
+            reason = _mail_reason(error.smtp_code, error.smtp_error, server)
+            return phrase(REFUSALS.get(type(error), "{reason}"), reason=reason)
         case _:
             return _cause(error)
 
 
 def _recipients(refused: Mapping[str, tuple[int, bytes]], server: SplitResult) -> str:
-    return ", ".join(f"{to} ({_reason(*why, [server.password])})" for to, why in refused.items())
+    return ", ".join(f"{to} ({_mail_reason(*why, server)})" for to, why in refused.items())
 
 
 # ---------------------------------------------------------------- webhooks

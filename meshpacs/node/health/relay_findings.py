@@ -7,6 +7,7 @@ reports and alerts name the cause once.
 import socket
 from collections.abc import Iterator, Mapping, Sequence
 
+from meshpacs.common import quoting
 from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.members import Member, Role
@@ -95,9 +96,9 @@ def _remedy(relay: PeerView, error: MeshError | None) -> str:
         )
     if relay.role is not Role.RELAY and relay.verdict is Verdict.SILENT:
         moved = phrase(
-            "If that clinic has a new public address, `meshpacs peers --address {name!r} "
+            "If that clinic has a new public address, `meshpacs peers --address {quoted} "
             "HOST:PORT` sets it.",
-            name=relay.name,
+            quoted=quoting.quote(relay.name),
         )
         return joined(first, moved)
     return joined(first, phrase("To replace a lost relay, see `meshpacs help connect-clinics`."))

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
+from meshpacs.common import quoting
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import HOUR_S, SECOND, Micros, NodeId
 from meshpacs.common.members import Member
@@ -183,8 +184,8 @@ def _called(
         return Problem(
             Health.FINE,
             "{name} cannot be dialled from here, so it is called through {relays}.",
-            "Check the firewalls between both clinics; `meshpacs ping {name!r}` has the details.",
-        ).format(name=name, relays=relays)
+            "Check the firewalls between both clinics; `meshpacs ping {quoted}` has the details.",
+        ).format(name=name, quoted=quoting.quote(name), relays=relays)
     if connection is Connection.RELAYED:
         return Problem(
             Health.FINE,
@@ -245,8 +246,8 @@ def _no_transfers(name: str, blockage: Blockage | None) -> Problem:
         cause = Problem(
             Health.DEGRADED,
             "This node can neither dial it nor call it through a third member.",
-            "Check the firewalls between both clinics; `meshpacs ping {name!r}` has the details.",
-        ).format(name=name)
+            "Check the firewalls between both clinics; `meshpacs ping {quoted}` has the details.",
+        ).format(name=name, quoted=quoting.quote(name))
     else:
         ends = (phrase("here"), name) if blockage.is_outbound else (name, phrase("here"))
         cause = blockage_cause(*ends, blockage.mtu)
@@ -344,8 +345,8 @@ def _finding(
             Health.DEGRADED,
             "{name} cannot be reached: it has been silent since {time}.",
             "Ask that clinic to check its power, host and internet connection. If it has moved, "
-            "`meshpacs peers --address {name!r} HOST:PORT` sets its new address.",
-        ).format(name=name, time=time),
+            "`meshpacs peers --address {quoted} HOST:PORT` sets its new address.",
+        ).format(name=name, quoted=quoting.quote(name), time=time),
         Verdict.HUNG: lambda: Problem(
             Health.DEGRADED,
             "{name} has been hung since {time}: it does not finish its searches.",

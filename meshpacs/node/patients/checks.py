@@ -40,7 +40,7 @@ def missing_issuer(context: NodeContext) -> Iterator[Problem]:
             Health.FINE,
             "This clinic has no Issuer of Patient ID, so staff cannot confirm priors.",
             "Set one with `meshpacs config set dicom.issuer={issuer} --restart`.",
-        ).format(issuer=issuer)
+        ).format(issuer=quote(issuer))
 
 
 def shared_issuer(context: NodeContext) -> Iterator[Problem]:

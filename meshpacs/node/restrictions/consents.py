@@ -14,7 +14,7 @@ from threading import Lock
 
 import trio
 
-from meshpacs.common import limits
+from meshpacs.common import limits, quoting
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
@@ -215,7 +215,7 @@ class Consents(Component):
                 raise LocalFault(
                     "The patient is restricted to this clinic.",
                     "An administrator can lift that: `meshpacs restrict {patient} --off`.",
-                ).format(patient=entry.patient)
+                ).format(patient=quoting.quote(str(entry.patient)))
         return [entry.patient for entry in entries]
 
     async def withdraw(self, patient_id: str) -> RestrictionView:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from meshpacs.common import quoting
 from meshpacs.common.phrases import naming, phrase
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.erasure.findings import RECEIPTS, forwarding_findings, laboratory_findings
@@ -25,7 +26,11 @@ def restriction_doubts(view: RestrictionView) -> Iterator[str]:
 def restriction_findings(view: RestrictionView) -> Iterator[str]:
     """Sentences about the covered studies, other clinics' progress, and the remaining steps."""
     for id_ in view.still_restricted:
-        yield phrase("Studies stay restricted under {id}: `meshpacs restrict {id} --off`.", id=id_)
+        yield phrase(
+            "Studies stay restricted under {id}: `meshpacs restrict {quoted} --off`.",
+            id=id_,
+            quoted=quoting.quote(str(id_)),
+        )
     if not view.restricted:
         return
     yield from naming("This includes the linked Patient IDs: {names}.", view.linked)
@@ -40,9 +45,10 @@ def restriction_findings(view: RestrictionView) -> Iterator[str]:
         names = "; ".join(filter(None, map(person_name, moved.patient_names)))
         yield phrase(
             "The study {uid} has the Patient ID {id} now. If that is another person: `meshpacs "
-            "restrict {id} --off`."
+            "restrict {quoted} --off`."
             if moved.patient
             else "The study {uid} has no Patient ID now.",
+            quoted=quoting.quote(str(moved.patient)),
             uid=f"{moved.study_uid} ({names})" if names else moved.study_uid,
             id=moved.patient,
         )

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 
 import trio
 
+from meshpacs.common import quoting
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
@@ -69,9 +70,9 @@ class Restrictions(Objections):
         if not (await self.coverage()).covering(new_id):
             raise LocalFault(
                 "The patient {patient} is restricted to this clinic, and {new_id} is not.",
-                "If this is the same person, first run `meshpacs restrict {new_id}`. If not, type "
+                "If this is the same person, first run `meshpacs restrict {quoted}`. If not, type "
                 "the right name and birth date, too.",
-            ).format(patient=patient, new_id=new_id)
+            ).format(patient=patient, new_id=new_id, quoted=quoting.quote(str(new_id)))
 
     # ------------------------------------------------------------ commands
 
@@ -157,8 +158,8 @@ class Restrictions(Objections):
             if may_be(covered_id, wanted):
                 return LocalFault(
                     "The patient {wanted} is restricted under the Patient ID {patient}.",
-                    "`meshpacs restrict {patient} --off` ends that.",
-                ).format(wanted=wanted, patient=patient)
+                    "`meshpacs restrict {quoted} --off` ends that.",
+                ).format(wanted=wanted, patient=patient, quoted=quoting.quote(str(patient)))
         return LocalFault(
             "The patient {wanted} is not restricted.",
             "`meshpacs restrict --list` shows all, with their issuers.",

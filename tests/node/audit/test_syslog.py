@@ -1,7 +1,7 @@
 """The access record also goes to a syslog server, and waits while that is away."""
 
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from xml.etree import ElementTree as ET
 
@@ -30,6 +30,7 @@ def tls(tmp_path_factory):
 @pytest.fixture
 def home(tls, monkeypatch):
     monkeypatch.setattr(syslog, "WAIT_S", 0.01)
+    monkeypatch.setattr(syslog, "RESET_S", 0.2)
     tls.home.audit_log.mkdir(exist_ok=True)
     for file in tls.home.audit_log.iterdir():
         file.unlink()
@@ -47,10 +48,11 @@ def write(home, month, *details):
 
 
 @asynccontextmanager
-async def server(tls, port=0, read=None):
+async def server(tls, port=0, read=None, verify_mode=ssl.CERT_NONE):
     """A syslog server; yields its port, and the details of what it has received."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(tls.ct1.chain, tls.ct1.key)
+    context.verify_mode = verify_mode
     received = []
 
     async def read_messages(stream):
@@ -118,7 +120,7 @@ async def test_a_server_that_closes_without_reading_gets_the_entries_again(tls, 
     write(home, "2023-11", *map(str, range(1000)))
 
     async def close(stream):
-        await stream.do_handshake()
+        await stream.receive_some(1)
         await trio.aclose_forcefully(stream)
 
     async with server(tls, read=close) as (port, _):
@@ -128,6 +130,27 @@ async def test_a_server_that_closes_without_reading_gets_the_entries_again(tls, 
         with pytest.raises(trio.BrokenResourceError):
             await SyslogSender(home, lambda: config)._send_batch(config)
     assert len(syslog._next_lines(home)[0]) == 1000
+
+
+@pytest.mark.parametrize("verify_mode", [ssl.CERT_REQUIRED, ssl.CERT_NONE])
+async def test_entries_wait_if_the_server_refuses_after_the_handshake(tls, home, verify_mode):
+    write(home, "2023-11", "a")
+
+    async def refuse(stream):
+        """Send a fatal alert or close TLS, but no reset, which a long line delays."""
+        with suppress(trio.BrokenResourceError):
+            await stream.do_handshake()
+            await stream.unwrap()
+        await stream.transport_stream.send_all(stream._outgoing.read())
+        await trio.sleep_forever()
+
+    async with server(tls, read=refuse, verify_mode=verify_mode) as (port, _):
+        config = Config(
+            "Nord", access_syslog=f"127.0.0.1:{port}", access_syslog_ca=str(tls.authority)
+        )
+        with pytest.raises(trio.BrokenResourceError):
+            await SyslogSender(home, lambda: config)._send_batch(config)
+    assert len(syslog._next_lines(home)[0]) == 1
 
 
 async def test_a_server_that_only_closes_the_connection_has_read_everything(tls, home):

@@ -10,7 +10,6 @@ from base64 import b64encode
 from contextlib import contextmanager, suppress
 from email import message_from_bytes
 from http.server import BaseHTTPRequestHandler
-from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -195,15 +194,74 @@ def test_a_mail_password_may_have_the_signs_of_an_address(password):
     assert channels.unquote(server.password) == password.replace("%2F", "/")
 
 
+def talk(answers, login=""):
+    """Send a mail to a server that answers by a line's beginning; returns the lines and error."""
+    heard = []
+
+    class Server(socketserver.StreamRequestHandler):
+        def handle(self):
+            self.wfile.write(b"220 mail\r\n")
+            for line in self.rfile:
+                heard.append(said := line.decode().strip())
+                found = (text for start, text in answers.items() if said.startswith(start))
+                answer = next(found, "250 ok")
+                if said == "data":
+                    self.wfile.write(b"354 go on\r\n")
+                    list(iter(self.rfile.readline, b".\r\n"))
+                self.wfile.write(f"{answer.format(said)}\r\n".encode())
+
+    with serving(Server) as place:
+        config = Config("N", notify_mail=("eva@example.org",), notify_smtp=f"smtp://{login}{place}")
+        try:
+            send_mail(config, NEW, ())
+        except Unavailable as fault:
+            return heard, fault.what
+    return heard, ""
+
+
+def encoded(text):
+    return b64encode(text.encode()).decode()
+
+
+PLAIN = {"ehlo": "250-mail\r\n250 AUTH PLAIN LOGIN"}
+LOGIN = {"ehlo": "250-mail\r\n250 AUTH LOGIN XOAUTH2", "AUTH LOGIN": "334", encoded("eva"): "334"}
+LOGINS = [(PLAIN, "AUTH PLAIN " + encoded("\0eva\0grün")), (LOGIN, encoded("grün"))]
+
+
+@pytest.mark.parametrize(("answers", "secret"), LOGINS)
+def test_a_login_is_sent_as_utf_8(answers, secret):
+    heard, error = talk(answers | {secret: "235 welcome"}, "eva:grün@")
+    assert (secret in heard, "data" in heard, error) == (True, True, "")
+
+
+@pytest.mark.parametrize(("answers", "secret"), LOGINS)
+def test_a_refused_login_is_tried_once_and_has_the_reason_without_the_password(answers, secret):
+    heard, error = talk(answers | {secret: "535 5.7.139 switched off: grün, {}"}, "eva:grün@")
+    assert sum(line.startswith("AUTH") for line in heard) == 1
+    assert re.search(
+        r"login is refused: 535 5.7.139 switched off: \*+, (AUTH PLAIN )?\*+=*.$", error
+    )
+
+
+def test_no_password_leaves_unencrypted(monkeypatch):
+    monkeypatch.setattr(channels, "is_loopback", lambda _: False)
+    heard, error = talk(PLAIN, "eva:grün@")
+    assert "no encryption" in error
+    assert len(heard) == 1
+
+
 @pytest.mark.parametrize(
-    ("host", "why"), [("localhost", "UnicodeEncodeError"), ("mail.example.org", "no encryption")]
+    ("name", "greeting"),
+    [("pacs", "[127.0.0.1]"), ("localhost.localdomain", "[127.0.0.1]"), ("a.example", "a.example")],
 )
-def test_no_password_leaves_unencrypted_and_one_with_umlauts_is_reported(monkeypatch, host, why):
-    server = MagicMock()
-    server.__enter__.return_value, server.__exit__.return_value = server, None
-    server.has_extn.return_value = False
-    server.login.side_effect = UnicodeEncodeError("ascii", "ü", 0, 1, "")
-    monkeypatch.setattr(smtplib, "SMTP", Mock(return_value=server))
-    config = Config("Nord", notify_mail=("eva@example.org",), notify_smtp=f"smtp://eva:grün@{host}")
-    with pytest.raises(Unavailable, match=why):
-        send_mail(config, (), ())
+def test_the_greeting_has_the_full_name_or_the_sockets_address(monkeypatch, name, greeting):
+    monkeypatch.setattr(smtplib.socket, "getfqdn", lambda: name)
+    monkeypatch.setattr(smtplib.socket, "gethostbyname", lambda _: "127.0.1.1")
+    heard, error = talk({"ehlo": "421 not you"})
+    assert heard == [f"ehlo {greeting}"]
+    assert error.endswith("the greeting is refused: 421 not you.")
+
+
+def test_a_server_without_extensions_gets_the_mail_but_no_login():
+    assert talk({"ehlo": "502 unknown"})[1] == ""
+    assert "offers no login" in talk({"ehlo": "502 unknown"}, "eva:grün@")[1]

@@ -9,6 +9,7 @@ from meshpacs.admin_client.transport import Client, NodeNotRunning
 from meshpacs.cli.node_command import Function, Output
 from meshpacs.cli.options import add_options
 from meshpacs.cli.output import errors_only
+from meshpacs.common import quoting
 from meshpacs.common.addresses import AE_TITLE_RULE, is_ae_title, parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
@@ -98,7 +99,8 @@ def find_remote_ae(typed: TypedAe, home: Home) -> "AeEndpoint":
     else:
         raise LocalFault(
             f"No AE with the title {ae!r} and a port is listed.",
-            f"Type {ae}@HOST:PORT, or list it with `meshpacs dicom ae add {ae} HOST:PORT`.",
+            f"Type {quoting.quote(ae)}@HOST:PORT, or list it with "
+            f"`meshpacs dicom ae add {quoting.quote(ae)} HOST:PORT`.",
         )
     title = title if called is None else called
     own = own_title(home) if calling is None else calling
