@@ -44,6 +44,8 @@ from meshpacs.node.replication.views import (
     CopyMemberView,
     DiskExportView,
     DiskImportView,
+    Risk,
+    StudyAtRisk,
 )
 from meshpacs.node.storage_commitment import CommitmentsView, TransactionView
 from meshpacs.node.study_state.views import (
@@ -76,6 +78,7 @@ WORDS = set(re.findall(r"[a-z_0-9]+", " ".join(re.findall(r"`([^`]+)`", PAGE))))
         HealthView, PatientId, PatientLink, PatientView, LinkView, UnlinkedView,
         PatientCorrectionView, CorrectedStudyView, UncorrectableView,
         WaitingView, DismissedView, RetriedView, RefusedMessage, Proposal, ResultView,
+        StudyAtRisk,
     ],
 )  # fmt: skip
 def test_every_key_is_documented(view: type) -> None:
@@ -84,7 +87,7 @@ def test_every_key_is_documented(view: type) -> None:
 
 
 @pytest.mark.parametrize(
-    "kind", [Status, PeerState, DiskState, CopyState, ReceiptState, EraseReason, HoldReason]
+    "kind", [Status, PeerState, DiskState, CopyState, ReceiptState, EraseReason, HoldReason, Risk]
 )
 def test_every_state_is_documented(kind: type[StrEnum]) -> None:
     assert all(f"`{member.value}`" in PAGE for member in kind)

@@ -49,10 +49,12 @@ def test_quotes_are_those_of_the_system(
     assert quoting.join(["up", "a b"]) == line
 
 
-COMMAND = re.compile(r"(?:^|`|: |  )(?:meshpacs (?!at |local |{)|chmod |chown |sudo )[^`\n]*")
+COMMAND = re.compile(
+    r"(?:^|`|: |  )(?:meshpacs (?!at |local |{|collection {)|chmod |chown |sudo )[^`\n]*"
+)
 
 NEED_NO_QUOTES = re.compile(
-    r"uid|^(study|series|source|target|node|old|other|ids|port|mtu|listen|address|command|shown)$"
+    r"uid|^(study|series|source|target|node|old|other|ids|host|port|mtu|listen|address|command|shown)$"
     r"|\['node'\]|\['id'\]|^short\(|^(used|similar)\[0\]$"
 )
 """Placeholders for UIDs, ids, numbers, checked addresses, and the program's own words."""

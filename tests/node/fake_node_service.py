@@ -51,6 +51,7 @@ from meshpacs.node.repair.own_studies import OwnStudies, OwnStudiesView
 from meshpacs.node.replication.clean_stop import CleanStop
 from meshpacs.node.replication.popular_studies import PopularStudies
 from meshpacs.node.replication.replicator import Replicator
+from meshpacs.node.replication.studies_at_risk import StudiesAtRisk
 from meshpacs.node.replication.views import DiskProgress
 from meshpacs.node.storage_commitment import SCHEMA, CommitmentResult, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
@@ -438,6 +439,7 @@ class FakeNodeService:
         self.forwarding = canned(Forwarding, lambda *_: None, {"views": ()})
         self.prefetch = canned(Prefetcher, lambda *_: None, answers)
         self.copies.popular = part(PopularStudies, of_mesh=POPULAR, of_node=[*POPULAR.studies])
+        self.at_risk = part(StudiesAtRisk, overview=COPIES)
         self.study_states = part(StudyStates, of=STUDY_COPIES, known_owners=frozenset())
         self.delivery = part(
             DeliveryService, share=None, shared=(SharedDestinationView("FARAWAY", SUED, "Süd"),),

@@ -5,12 +5,22 @@ from urllib.parse import quote
 import click
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import clock, count_studies, day, duration, labels, plural, size
+from meshpacs.admin_client.wording import (
+    clock,
+    count_studies,
+    day,
+    duration,
+    iso_day,
+    labels,
+    plural,
+    size,
+)
 from meshpacs.cli.commands.copies_disk import export_copies, import_copies
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import CommandWithOthers, yes_option
 from meshpacs.cli.output import Json, Line, Lines, ask, listed, progress_events, text
 from meshpacs.cli.tables import Table
+from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"copies": "Show the replication: which clinics hold which studies."}}
@@ -32,6 +42,8 @@ STATE_COLOURS = {
     "excluded": "yellow",
     "outdated": "yellow",
 }
+
+RISK_COLOURS = {"lost": "red", "incomplete": "red", "restricted": ""}
 
 
 @node_command(name="remove")
@@ -67,8 +79,11 @@ def remove_copies(*, yes: bool, home: Home) -> Output:
 @node_command(cls=CommandWithOthers, others=(export_copies, import_copies, remove_copies))
 @click.argument("study", required=False)
 @click.option("--popular", is_flag=True, help="List the most used studies of all clinics.")
-def copies(study: str | None, *, popular: bool, home: Home) -> Output:
+@click.option("--all", "every", is_flag=True, help="List all studies at risk, not the first 20.")
+def copies(study: str | None, *, popular: bool, every: bool, home: Home) -> Output:
     """Show how many studies have copies at other clinics, or the state of one STUDY.
+
+    It lists the studies at risk: those that may be lost, are out of reach, or exist only once.
 
     STUDY is a Study Instance UID, as `meshpacs find` shows it. All clinics are asked what they
     have of it.
@@ -76,16 +91,18 @@ def copies(study: str | None, *, popular: bool, home: Home) -> Output:
     `meshpacs copies export` and `meshpacs copies import` bring many studies on a portable disk.
     `meshpacs copies remove` is for a clinic that leaves.
     """
-    if study and popular:
-        raise click.UsageError("Give either a STUDY or --popular.")
-    which = f"?study={quote(study)}" if study else "/popular" if popular else ""
-    document = Client(home).get(f"/v1/copies{which}")
+    if sum((bool(study), popular, every)) > 1:
+        raise click.UsageError("Give either a STUDY, --popular or --all.")
+    which = (
+        f"?study={quote(study)}" if study else "/popular" if popular else "/all" if every else ""
+    )
+    document = Client(home).get(f"/v1/copies{which}", may_take_long=every)
     yield Answer(document)
     yield from (popular_lines if popular else study_lines if study else overview_lines)(document)
 
 
 def overview_lines(view: Json) -> Lines:
-    """Yield totals, and a line for each other clinic."""
+    """Yield totals, a line for each other clinic, and the studies at risk."""
     if not view["on"]:
         yield "This node neither gives nor takes copies."
         yield "If its role is member, `meshpacs status` says how to change that."
@@ -98,7 +115,9 @@ def overview_lines(view: Json) -> Lines:
     if view["popular"]:
         yield f"  More copies for {view['popular']} of them: `meshpacs copies --popular`."
     if view["lost"]:
-        yield Line(f"  {view['lost']} may be lost: `meshpacs health` names them.", "red")
+        yield Line(f"  {view['lost']} may be lost.", "red")
+    if view["out_of_reach"]:
+        yield Line(f"  {view['out_of_reach']} out of reach: no holder can be reached.", "yellow")
     if view["only_here"]:
         yield Line(f"  {view['only_here']} exist only once.", "yellow")
     if view["owed"]:
@@ -113,9 +132,11 @@ def overview_lines(view: Json) -> Lines:
         f" {size(view['offered_bytes'])}."
     )
     yield from _cache_lines(view["cache"])
-    if not view["members"]:
-        yield "There is no other clinic yet."
-        return
+    yield _member_table(view) or "There is no other clinic yet."
+    yield from _risk_lines(view)
+
+
+def _member_table(view: Json) -> Table:
     listing = Table(
         "Clinic", "State", "Our studies there", "Their studies here", "Free space",
         right=("Our studies there", "Their studies here", "Free space"),
@@ -130,7 +151,30 @@ def overview_lines(view: Json) -> Lines:
             str(member["held_for_it"]),
             size(max(free, 0)) if member["offered_bytes"] else "–",
         )
-    yield listing
+    return listing
+
+
+def _risk_lines(view: Json) -> Lines:
+    texts = labels("copies")
+    listing = Table("Risk", "Patient", "Patient ID", "Date", "Description", "Stored at", "Study")
+    for entry in view["at_risk"]:
+        listing.add_row(
+            text(texts[f"risk_{entry['risk']}"], RISK_COLOURS.get(entry["risk"], "yellow")),
+            person_name(entry["patient_name"]) or "–",
+            entry["patient_id"] or "–",
+            iso_day(entry["study_date"]) or "–",
+            entry["description"],
+            ", ".join(entry["holders"]),
+            entry["study_uid"],
+        )
+    if listing:
+        yield ""
+        yield Line(texts["at_risk"], "bold")
+        yield listing
+    if hidden := view["at_risk_hidden"]:
+        yield texts["risk_hidden"].format(n=hidden)
+    if more := view["at_risk_more"]:
+        yield f"And {more} more: `meshpacs copies --all` lists all."
 
 
 def _delay_lines(view: Json) -> Lines:

@@ -113,7 +113,7 @@ def retry(home: Home, **body: object) -> Output:
     yield Answer(document)
     yield (
         f"Marked {count_studies(document['studies'])} for another attempt. "
-        f"`meshpacs forward list {quoting.quote(body['name'])}` shows the result."
+        f"`meshpacs forward list {quoting.quote(str(body['name']))}` shows the result."
     )
 
 

@@ -6,8 +6,9 @@ leases have changed, and `update` moves these from their old total to their new 
 """
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import lru_cache
+from heapq import nlargest
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple
@@ -146,6 +147,20 @@ class LeaseTotals:
             (total.description,),
         )
         return [uid for (uid,) in rows]
+
+    def newest(self, totals: Collection[Total], most: int) -> list[tuple[str, Total]]:
+        """Up to `most` studies of these totals, each with its total, the last recorded first."""
+        found = (
+            (study, study_uid, total)
+            for total in totals
+            for study, study_uid in self._con.execute(
+                "SELECT study, study_uid FROM placements CROSS JOIN summed USING (placement)"
+                " CROSS JOIN studies USING (study) WHERE description = ?"
+                " ORDER BY summed.study DESC LIMIT ?",
+                (total.description, min(most, total.studies)),
+            )
+        )
+        return [(study_uid, total) for _, study_uid, total in nlargest(most, found)]
 
     def is_current(self) -> bool:
         return self._con.execute("SELECT 1 FROM unsummed").fetchone() is None

@@ -162,6 +162,10 @@ class SharedStudies:
             pass
         return self._totals.all()
 
+    def newest(self, totals: Collection[Total], most: int) -> list[tuple[str, Total]]:
+        """See `LeaseTotals.newest`."""
+        return self._totals.newest(totals, most)
+
     def _add_to_history(self, changes: list[Change]) -> None:
         role_of = self._roles()
         added: dict[_Share, list[tuple[int, int, int | None, int | None]]] = {}

@@ -6,7 +6,7 @@ and a popular study stays young. Days are counted from 1970. The tables are thos
 """
 
 import sqlite3
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from meshpacs.common.ids import DAY_S, NodeId
 from meshpacs.mesh.replication.always_on import LEAVING
@@ -59,6 +59,11 @@ class StudyAges:
             "SELECT day FROM studies JOIN ages USING (study) WHERE study_uid = ?", (study_uid,)
         )
         return next((int(day) for (day,) in rows), None)
+
+    def dates(self, study_uids: Iterable[str]) -> dict[str, int]:
+        """The day of each study's date, or of its receipt if that is earlier, as far as known."""
+        select = "SELECT date_day FROM studies JOIN ages USING (study) WHERE study_uid = ?"
+        return {uid: day for uid in study_uids for (day,) in self._con.execute(select, (uid,))}
 
     def missing_at(self, holders: Collection[NodeId], now_s: int) -> tuple[int, int]:
         """The latest day and the bytes of the unrestricted studies that none of `holders` keeps."""

@@ -59,8 +59,9 @@ class KeptFile(NamedTuple):
             ).format(name=self.name)
         return LocalFault(
             "{name} in the home is missing or damaged. The backup keeps its last good copy.",
-            "Stop the node, and get it with `meshpacs restore FOLDER --decrypt HOME --file {quoted}`."
-            " If it was removed on purpose, run `meshpacs backup FOLDER --forget {quoted}`."
+            "Stop the node, and get it with `meshpacs restore FOLDER --decrypt HOME --file "
+            "{quoted}`. If it was removed on purpose, run "
+            "`meshpacs backup FOLDER --forget {quoted}`."
             if is_encrypted
             else "Stop the node, and copy {copy} there. If it was removed on purpose, run "
             "`meshpacs backup FOLDER --forget {quoted}`.",

@@ -4,6 +4,7 @@ It runs the other modules of this folder while `copies.least` is not 0. The deci
 `mesh/replication/`.
 """
 
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -12,7 +13,7 @@ from pathlib import Path
 import trio
 
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
-from meshpacs.common.ids import Digest, NodeId, short
+from meshpacs.common.ids import DAY_S, Digest, NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Problem
@@ -62,6 +63,8 @@ from meshpacs.node.replication.views import (
     DiskExportView,
     DiskImportView,
     DiskProgress,
+    Risk,
+    StudyAtRisk,
 )
 from meshpacs.node.study_state.views import Leases
 
@@ -322,23 +325,29 @@ class Replicator:
             cache, moves, forgotten,
         )  # fmt: skip
 
-    async def overview(self) -> CopiesView:
-        """All copies, as this node knows them. A role without an archive has none."""
+    async def overview(self, listed: range = range(0)) -> CopiesView:
+        """All copies, as this node knows them. A role without an archive has none.
+
+        `listed` are the wanted positions in the list of studies at risk.
+        """
         parts = self._parts
         own = self._context.roster.members().get(self._context.node)
         if parts is not None and (own is None or own.answers):
             arriving = await self._catch_up(parts)
             space = await parts.maker.space()
-            view = await parts.report.overview(space)
+            view = await parts.report.overview(space, listed.stop)
             lost = await self._still_lost(view.lost_studies)
             view = replace(
                 view,
+                arriving=arriving,
+                lost=len(lost),
+                lost_studies=lost[:LOST_LISTED],
                 always_on=await parts.moves.view(space),
                 cache=await parts.cache.view(),
                 incomplete=await _incomplete(parts),
                 delay_limit=self._delay_limit(),
             )
-            return replace(view, arriving=arriving, lost=len(lost), lost_studies=lost[:LOST_LISTED])
+            return await _with_list(parts, view, lost, listed) if listed else view
         config = self._context.config.config
         return CopiesView(
             on=False,
@@ -577,6 +586,29 @@ class Replicator:
             log.info("copies_refused", peer=short(link.peer), reason="copies are switched off")
         else:
             await self._parts.server.serve(link)
+
+
+async def _with_list(
+    parts: ReplicationParts, view: CopiesView, lost: Sequence[str], listed: range
+) -> CopiesView:
+    """Put the lost studies before the other ones at risk, and keep a part, with its dates."""
+    entries = [
+        *(StudyAtRisk(uid, Risk.LOST) for uid in lost[::-1][: listed.stop]),
+        *(StudyAtRisk(uid, Risk.INCOMPLETE) for uid in view.incomplete),
+        *view.at_risk,
+    ][listed.start : listed.stop]
+    days = await parts.store.call(
+        parts.store.demand.ages.dates, [entry.study_uid for entry in entries]
+    )
+    dates = {uid: time.strftime("%Y%m%d", time.gmtime(day * DAY_S)) for uid, day in days.items()}
+    total = view.lost + len(view.incomplete) + view.out_of_reach + view.only_here + view.restricted
+    return replace(
+        view,
+        at_risk=tuple(
+            replace(entry, study_date=dates.get(entry.study_uid, "")) for entry in entries
+        ),
+        at_risk_more=max(0, total - listed.stop),
+    )
 
 
 async def _incomplete(parts: ReplicationParts) -> tuple[str, ...]:

@@ -5,6 +5,7 @@ from functools import partial
 from meshpacs.node.core.routes import Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.replication.replicator import Replicator
+from meshpacs.node.replication.studies_at_risk import ALL, StudiesAtRisk
 from meshpacs.node.replication.views import DiskProgress
 from meshpacs.node.study_state.states import StudyStates
 
@@ -12,8 +13,14 @@ ROUTES = Routes()
 
 
 @ROUTES.add("GET /v1/copies")
-async def _copies(copies: Replicator, study_states: StudyStates, *, study: str = "") -> object:
-    return await (study_states.of(study) if study else copies.overview())
+async def _copies(at_risk: StudiesAtRisk, study_states: StudyStates, *, study: str = "") -> object:
+    return await (study_states.of(study) if study else at_risk.overview())
+
+
+@ROUTES.add("GET /v1/copies/all")
+async def _all_at_risk(at_risk: StudiesAtRisk) -> object:
+    """Like `GET /v1/copies`, with all studies at risk instead of the first 20."""
+    return await at_risk.overview(ALL)
 
 
 @ROUTES.add("GET /v1/copies/popular")

@@ -1,5 +1,6 @@
 """Results of `copies`."""
 
+from enum import StrEnum
 from pathlib import Path
 
 from meshpacs.common.ids import Micros, NodeId
@@ -82,6 +83,32 @@ class DelayLimitView(Frozen):
     download_bytes_s: int | None = None
 
 
+class Risk(StrEnum):
+    """Why a study is at risk, the worst first. `CopiesView` has the count of each."""
+
+    LOST = "lost"
+    INCOMPLETE = "incomplete"
+    OUT_OF_REACH = "out_of_reach"
+    ONCE = "once"
+    RESTRICTED = "restricted"
+
+
+class StudyAtRisk(Frozen):
+    """One entry of the list. A study that has two risks has two entries."""
+
+    study_uid: str
+    risk: Risk
+    holders: tuple[str, ...] = ()
+    """The clinics that have the study, or a part of it."""
+    study_date: str = ""
+    """As in DICOM. If the study is not here, it can be the day of its receipt."""
+    patient_name: str = ""
+    """Empty, like the other attributes, if this node has no record of them."""
+    patient_id: str = ""
+    birth_date: str = ""
+    description: str = ""
+
+
 class CopiesView(Frozen):
     """Copies of studies at several clinics, as this node knows them."""
 
@@ -92,7 +119,7 @@ class CopiesView(Frozen):
     studies: int
     """Studies whose coordinator is this node."""
     only_here: int
-    """Coordinated studies with a single counted copy, which after a loss may be elsewhere."""
+    """Coordinated studies with a single copy, which after a loss may be elsewhere."""
     owed: int
     """Coordinated studies with fewer copies than wanted."""
     owed_bytes: int
@@ -132,6 +159,16 @@ class CopiesView(Frozen):
     nowhere_else: int = 0
     """Studies that are here and have no counted copy elsewhere, including restricted ones."""
     delay_limit: DelayLimitView = DelayLimitView()
+    out_of_reach: int = 0
+    """Coordinated studies that are not here, and none of whose holders can supply them now."""
+    restricted: int = 0
+    """Coordinated studies that are here, and of which other clinics may keep no copy."""
+    at_risk: tuple[StudyAtRisk, ...] = ()
+    """The requested part of the list of studies at risk. Only `StudiesAtRisk` names patients."""
+    at_risk_more: int = 0
+    """Entries that follow this part."""
+    at_risk_hidden: int = 0
+    """Entries of this part that are left out, because this clinic may not read their studies."""
 
     @property
     def own_studies(self) -> int:

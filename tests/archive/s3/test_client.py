@@ -4,6 +4,7 @@ import pytest
 
 from meshpacs.archive.s3 import client as client_module
 from meshpacs.archive.s3.client import MARKER, Credentials, S3Client
+from meshpacs.archive.s3.faults import refusal
 from meshpacs.archive.s3.location import Location
 from meshpacs.common import disk
 from tests.archive.s3.faulty_store import BROKEN_OFF, faulty_store
@@ -85,3 +86,15 @@ def test_no_object_is_blamed_in_a_folder_without_the_marker(store, client):
     with pytest.raises(disk.BucketUnavailable) as raised:
         client.get("bad", 0, 4)
     assert not isinstance(raised.value, disk.ObjectUnavailable)
+
+
+@pytest.mark.parametrize(
+    ("message", "cause"),
+    [
+        ("Forbidden: Bucket size quota is reached", "is full"),
+        ("Cannot upload files, storage cap exceeded.", "is full"),
+        ("Transaction cap exceeded", "cap on downloads or requests"),
+    ],
+)
+def test_a_limit_that_only_the_message_names_is_not_blamed_on_permissions(message, cause):
+    assert cause in refusal({"Error": {"Code": "AccessDenied", "Message": message}}).what

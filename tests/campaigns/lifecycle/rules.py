@@ -5,7 +5,7 @@ What a command reports is checked by its step.
 
 from meshpacs.common.ids import DAY_S
 from tests.campaigns.lifecycle.clinic import Clinic
-from tests.campaigns.lifecycle.images import Image, Version
+from tests.campaigns.lifecycle.images import Image, Version, study_uid
 from tests.campaigns.lifecycle.locks import check_locks
 from tests.campaigns.lifecycle.reading import (
     is_blocked,
@@ -40,6 +40,7 @@ async def check_rules(world: World) -> None:
     if world.running:
         asker = world.running[world.count % len(world.running)]
         await _search_finds_nothing_forbidden(world, asker)
+        await _risks_name_only_known_patients(world, asker)
         if numbers := sorted(set(world.patients.values())):
             await check_ways_in(world, asker, numbers[world.count // 2 % len(numbers)])
 
@@ -93,6 +94,24 @@ def _users_see_what_they_may(world: World, clinic: Clinic) -> None:
         if receipt.is_remembered and receipt.deleted_s is None and receipt.image in seen.stored:
             what = f"{clinic} has a file of {receipt.image}, and does not show it"
             world.require(Rule.AVAILABLE, receipt.image in seen.shown, what)
+
+
+async def _risks_name_only_known_patients(world: World, clinic: Clinic) -> None:
+    """A study at risk has the patient whom a search gives it, and none if it is erased."""
+    view = await clinic.api("/v1/copies/all")
+    if not (named := [entry for entry in view.get("at_risk", ()) if entry["patient_name"]]):
+        return
+    found = (await clinic.api("/v1/find", {"scope": "local"})).get("matches", ())
+    rows = [match["attributes"] for match in found]
+    known = {(row["StudyInstanceUID"], row.get("PatientID") or "") for row in rows}
+    for entry in named:
+        uid = entry["study_uid"]
+        what = f"{clinic} lists {entry} as at risk"
+        images = [image for image in world.patients if study_uid(image.study) == uid]
+        is_erased = all(world.model.is_erased(image, clinic) for image in images)
+        world.require(Rule.ERASED_STAYS_IN, not images or not is_erased, what)
+        is_lost = uid in clinic.service.context.archive.lost_studies(0)
+        world.require(Rule.UNREADABLE, is_lost or (uid, entry["patient_id"]) in known, what)
 
 
 async def _nothing_forbidden_leaves(world: World, clinic: Clinic) -> None:

@@ -190,7 +190,7 @@ async def test_a_restricted_patient_gets_only_a_restricted_number(tmp_path):
         for confirmed in (False, True):
             with pytest.raises(LocalFault, match="patient 7 is restricted") as raised:
                 await correct(STUDY, "", other, confirmed=confirmed)
-            assert "`meshpacs restrict 9^^^NORD-" in raised.value.mend
+            assert "`meshpacs restrict '9^^^NORD-" in raised.value.mend
         await restrictions.restrict("9")
         await correct(STUDY, "", other, confirmed=True)
         await restrictions.lift("7")

@@ -12,6 +12,7 @@ from starlette.responses import HTMLResponse, Response
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MONITORED_MEMBERS, MAX_TTL
 from meshpacs.node.health.clinic_views import ClinicsView
+from meshpacs.node.replication.studies_at_risk import FIRST
 from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.mesh.clinics import other_clinic, own_clinic
 from meshpacs.web.page.mesh.copies_drawing import draw_copies
@@ -40,6 +41,9 @@ OVERLAY_S = 120.0
 
 OVERLAY_WAIT_S = 2.0
 """Seconds that the view waits for the members to name their neighbours."""
+
+LATER_AT_RISK = 200
+"""Studies at risk on each page after the first."""
 
 TTLS = range(1, MAX_TTL + 1)
 
@@ -107,12 +111,11 @@ class MeshViews(Views):
 
     async def _chosen_view(self, request: Request) -> dict[str, Any]:
         """The values for the view "Copies", or for "Links" with the details of one clinic."""
+        if request.query_params.get("view") == "copies":
+            return await self._copies_view(request)
         values = await self._values(request)
         texts = texts_of(request)
         members = values["members"]
-        if request.query_params.get("view") == "copies":
-            figure = draw_copies(texts, members, values["copies"])
-            return values | {"shown": "copies", "figure": figure, "refresh": "view=copies"}
         asked = request.query_params.get("clinic")
         chosen = next((member for member in members if member.node.hex() == asked), members[0])
         overlay = values["overlay"]
@@ -125,7 +128,19 @@ class MeshViews(Views):
             "neighbours": {member.node: member.neighbours for member in listed},
         }
 
-    async def _values(self, request: Request) -> dict[str, Any]:
+    async def _copies_view(self, request: Request) -> dict[str, Any]:
+        asked = request.query_params.get("from", "")[:9]
+        start = int(asked) if asked.isdecimal() else 0
+        listed = range(start, start + LATER_AT_RISK) if start else FIRST
+        values = await self._values(request, listed)
+        return values | {
+            "shown": "copies",
+            "figure": draw_copies(texts_of(request), values["members"], values["copies"]),
+            "refresh": f"view=copies&from={start}",
+            "listed": listed,
+        }
+
+    async def _values(self, request: Request, listed: range = range(0)) -> dict[str, Any]:
         node = self._node
         texts = texts_of(request)
         peers = await node.status.peers()
@@ -135,7 +150,7 @@ class MeshViews(Views):
             peers = overlay.peers
         status = await node.health.status()
         reports = await self._health_reports() if _sees_all_clinics(request) else None
-        copies = await node.copies.overview()
+        copies = await (node.at_risk.overview(listed) if listed else node.copies.overview())
         node.history.note_storage(status, copies)
         history = await node.history.view()
         seen = {member.node: member for member in history.members}
