@@ -85,7 +85,7 @@ def plant(patient, owner, other):
     values = {
         "study": uid, "patient": uid, "series": f"{uid}.1", "instance": f"{uid}.1.1",
         "workitem": f"{uid}.8", "question": question, "name": review, "entry": f"A{patient.number}",
-        "frames": "1", "tag": "7FE00010", "number": "0", "path": "",
+        "frames": "1", "tag": "7FE00010", "number": "0", "path": "", "key": "0",
     }  # fmt: skip
     if patient is not ERASED:
         return [values]

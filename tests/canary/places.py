@@ -28,6 +28,7 @@ QUERIES = {
     "/dicomweb/wado": "requestType=WADO&studyUID={study}&seriesUID={series}&objectUID={instance}",
     "/IHEInvokeImageDisplay": "requestType=STUDY&studyUID={study}",
     "/v1/reviews/show": "name={name}",
+    "/mesh": "view=copies",
     **dict.fromkeys(("/v1/access", "/v1/copies", "/publish"), "study={study}"),
 }
 """For the routes whose parameters are not in their path."""
