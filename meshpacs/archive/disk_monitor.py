@@ -5,11 +5,14 @@ Every check writes a little, so that a repaired disk is reported as fine at the 
 a worker thread, and no caller waits longer than `STUCK_S` for it.
 """
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from enum import StrEnum
 
 import trio
 
 from meshpacs.archive.archive import Archive
+from meshpacs.archive.disk_use import INDEX_REMEDY, UNMEASURED, DiskUse
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.common.disk import DiskFull, DiskReadOnly
@@ -17,11 +20,17 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import MIB
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Frozen
+from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker
 
 LOW_DISK_BYTES = 1024**3
 """Space for instances below which the disk is low: about four large CT studies."""
+
+CACHE_YIELDS_BYTES = 2 * LOW_DISK_BYTES
+"""Space for instances that caches shrink to keep free, so that copies and priors still fit."""
+
+MEASURE_S = 3.0
+"""Seconds that measuring the use of a low disk may take."""
 
 CHECK_INTERVAL_S = 15.0
 """Seconds between two checks, so that an operator is warned within a minute."""
@@ -60,13 +69,18 @@ class Disk(Frozen):
     free_bytes: int = 0
     sync_p95_us: int | None = None
     problem: Problem | None = None
+    lacks_space: bool = False
+    """Whether the problem is that the disk of the images is low or full."""
 
 
 class DiskMonitor:
     """Checks the disk regularly and on request, and logs when its state changes."""
 
-    def __init__(self, executor: ArchiveExecutor) -> None:
+    def __init__(
+        self, executor: ArchiveExecutor, measure: Callable[[], Awaitable[DiskUse]]
+    ) -> None:
         """Assume that the disk is fine until the first check."""
+        self._measure = measure
         self._executor = executor
         self.state = DiskState.FINE
         self.worker = Worker("disk_monitor", self.check, CHECK_INTERVAL_S)
@@ -82,6 +96,13 @@ class DiskMonitor:
         disk = _no_answer(archive)
         with trio.move_on_after(STUCK_S):
             disk = await self._executor.check_disk(lambda: _check(archive))
+        if disk.lacks_space and disk.problem is not None:
+            use = await self.use()
+            remedy = UNMEASURED if use is None else use.remedy
+            archive.set_space_remedy(remedy)
+            disk = replace(disk, problem=replace(disk.problem, mend=remedy))
+        elif disk.state is DiskState.FINE:
+            archive.set_space_remedy(UNMEASURED)
         if disk.state is not self.state:
             self.state = disk.state
             free_mib = disk.free_bytes // MIB
@@ -96,6 +117,12 @@ class DiskMonitor:
                     free_mib=free_mib,
                 )
         return disk
+
+    async def use(self) -> DiskUse | None:
+        """What fills the disk; None if it fails or is too slow, which `check` reports."""
+        with trio.move_on_after(MEASURE_S), suppress(MeshError):
+            return await self._measure()
+        return None
 
 
 def _check(archive: Archive) -> Disk:
@@ -114,6 +141,7 @@ def _check(archive: Archive) -> Disk:
         of_index = archive.index_free_bytes()
     except MeshError as fault:
         return Disk(DiskState.FAILING, 0, sync_us, Problem(Health.BROKEN, fault.what, fault.mend))
+    is_low = free < archive.keep_free_bytes + LOW_DISK_BYTES
     try:
         archive.check_disk()
     except MeshError as fault:
@@ -125,25 +153,22 @@ def _check(archive: Archive) -> Disk:
             case _:
                 state = DiskState.FAILING
         what = "No images can be stored. {cause}"
-        return Disk(
-            state, free, sync_us, Problem(Health.BROKEN, what, fault.mend).format(cause=fault.what)
-        )
+        problem = Problem(Health.BROKEN, what, fault.mend).format(cause=fault.what)
+        return Disk(state, free, sync_us, problem, lacks_space=is_low and state is DiskState.FULL)
     if sync_us is not None and sync_us >= SLOW_US:
         return Disk(DiskState.SLOW, free, sync_us, _slow(sync_us))
-    if free < archive.keep_free_bytes + LOW_DISK_BYTES:
+    if is_low:
         left = max(0, free - archive.keep_free_bytes) // MIB
         problem = Problem(
             Health.DEGRADED,
             "Only {left} MiB more can be stored: {n} MiB are free on the archive's disk, of which "
             "{m} are kept for the node itself.",
-            "Free some space with `meshpacs delete STUDY_UID`, or move the home to a larger disk.",
+            UNMEASURED,
         ).format(left=left, n=free // MIB, m=archive.keep_free_bytes // MIB)
-        return Disk(DiskState.LOW, free, sync_us, problem)
+        return Disk(DiskState.LOW, free, sync_us, problem, lacks_space=True)
     if of_index < archive.keep_free_bytes + LOW_DISK_BYTES:
         problem = Problem(
-            Health.DEGRADED,
-            "Only {n} MiB are free on the disk of the index.",
-            "Make room on the disk of the home. If it is full, no images can be stored.",
+            Health.DEGRADED, "Only {n} MiB are free on the disk of the index.", INDEX_REMEDY
         ).format(n=of_index // MIB)
         return Disk(DiskState.LOW, free, sync_us, problem)
     return Disk(DiskState.FINE, free, sync_us)

@@ -11,10 +11,15 @@ import trio
 from meshpacs.archive import disk_monitor as module
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.disk_monitor import SLOW_US, DiskMonitor, DiskState
+from meshpacs.archive.disk_use import DiskUse
 from meshpacs.archive.executor import READS, ArchiveExecutor
 from meshpacs.common.disk import DiskFull, DiskReadOnly, DiskReserveReached
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.problems import Health
+
+
+async def measure() -> DiskUse:
+    return DiskUse(own_bytes=9 * 10**10, copies_bytes=0, cache_bytes=0, other_bytes=1, free_bytes=0)
 
 
 @pytest.fixture
@@ -38,7 +43,7 @@ async def test_each_change_of_the_disks_state_is_logged_once(
     def fails(_archive: Archive) -> NoReturn:
         raise fault
 
-    watch = DiskMonitor(executor)
+    watch = DiskMonitor(executor, measure)
     with structlog.testing.capture_logs() as logs:
         with monkeypatch.context() as patch:
             patch.setattr(Archive, "check_disk", fails)
@@ -65,7 +70,7 @@ async def test_a_disk_whose_free_space_cannot_be_read_is_failing(
         raise Unavailable("It fails.")
 
     monkeypatch.setattr(Archive, "free_bytes", fails)
-    assert (await DiskMonitor(executor).check()).state is DiskState.FAILING
+    assert (await DiskMonitor(executor, measure).check()).state is DiskState.FAILING
     monkeypatch.undo()
     await executor.close()
 
@@ -74,7 +79,7 @@ async def test_a_slow_disk_is_reported_with_its_sync_time(
     executor: ArchiveExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Archive, "sync_p95_us", lambda _: 2 * SLOW_US)
-    disk = await DiskMonitor(executor).check()
+    disk = await DiskMonitor(executor, measure).check()
     assert (disk.state, disk.sync_p95_us) == (DiskState.SLOW, 2 * SLOW_US)
     assert disk.problem is not None
     assert disk.problem.level is Health.DEGRADED
@@ -97,7 +102,7 @@ async def test_a_disk_that_does_not_answer_in_time_is_stuck_or_slow(
     monkeypatch.setattr(Archive, "check_disk", lambda _: gate.wait())
     try:
         with trio.fail_after(30):
-            assert (await DiskMonitor(executor).check()).state is state
+            assert (await DiskMonitor(executor, measure).check()).state is state
     finally:
         gate.set()
     await executor.close()
@@ -109,7 +114,7 @@ async def test_checks_of_a_stuck_disk_do_not_block_reads(
     gate = threading.Event()
     monkeypatch.setattr(module, "STUCK_S", 0.01)
     monkeypatch.setattr(Archive, "check_disk", lambda _: gate.wait())
-    watch = DiskMonitor(executor)
+    watch = DiskMonitor(executor, measure)
     try:
         for _ in range(READS + 1):
             assert (await watch.check()).state is DiskState.STUCK
@@ -138,7 +143,32 @@ async def test_the_disk_is_checked_regularly(
 
     monkeypatch.setattr(DiskMonitor, "check", check)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(DiskMonitor(executor).worker.run)
+        nursery.start_soon(DiskMonitor(executor, measure).worker.run)
         await enough.wait()
         nursery.cancel_scope.cancel()
     await executor.close()
+
+
+async def test_the_problem_and_each_refusal_say_what_fills_the_disk(tmp_path: Path) -> None:
+    executor = await ArchiveExecutor.open(tmp_path / "archive", "ISO_IR 100", keep_free_bytes=2**60)
+    disk = await DiskMonitor(executor, measure).check()
+    assert disk.state is DiskState.FULL
+    assert disk.problem is not None
+    assert "90 GB of own studies" in disk.problem.mend
+    with pytest.raises(DiskReserveReached, match="90 GB of own studies"):
+        executor.archive.require_space(1, "an instance")
+    await executor.close()
+
+
+@pytest.mark.parametrize(
+    ("largest", "remedy"),
+    [
+        ("own_bytes", "meshpacs delete --older-than"),
+        ("copies_bytes", "raise copies.space_gib"),
+        ("cache_bytes", "A cached study goes"),
+        ("other_bytes", "Remove other files"),
+    ],
+)
+def test_the_remedy_is_for_the_largest_part_of_the_disk(largest: str, remedy: str) -> None:
+    parts = dict.fromkeys(DiskUse.__struct_fields__, 1) | {largest: 2}
+    assert remedy in DiskUse(**parts).remedy

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Lock
 
+from meshpacs.archive.disk_use import INDEX_REMEDY, UNMEASURED
 from meshpacs.common.disk import DiskReserveReached, remove_file
 from meshpacs.common.limits import MIB, RESERVE_FILE_BYTES
 from meshpacs.common.phrases import phrase
@@ -35,10 +36,16 @@ class DiskSpace:
         self._is_split = self._images != folder
         self._keep_free_bytes = keep_free_bytes
         self._reserve = folder / "reserve"
+        self.remedy = UNMEASURED
+        """The remedy for a refusal. While the disk is low, `DiskMonitor` names what fills it."""
 
     def free_bytes(self) -> int:
         """Free space on the disk of the images."""
         return shutil.disk_usage(self._images).free
+
+    def used_bytes(self) -> int:
+        """Space that all files take on the disk of the images."""
+        return shutil.disk_usage(self._images).used
 
     def index_free_bytes(self) -> int:
         """Free space on the disk of the index."""
@@ -74,16 +81,17 @@ class DiskSpace:
         free = self.free_bytes()
         kept = self.keep_free_bytes
         folder = self._images
+        remedy = self.remedy
         if self._is_split and (of_index := self.index_free_bytes()) < kept:
             free = of_index
             folder = self._folder
+            remedy = INDEX_REMEDY
         if free - size < kept:
             wanted = phrase(" of {n:.1f} MiB", n=size / MIB) if size else ""
             raise DiskReserveReached(
                 "There is no room for {what}{wanted}: {n} MiB are free on the disk of {folder}, "
                 "and the last {m} are kept for the node itself.",
-                "Free some space: `meshpacs delete STUDY_UID` removes studies that other members "
-                "have as well; or move the home to a larger disk.",
+                remedy,
             ).format(what=what, wanted=wanted, n=free // MIB, folder=folder, m=kept // MIB)
 
     @property

@@ -365,6 +365,11 @@ def lost_studies(con: sqlite3.Connection, most: int) -> dict[str, Record | None]
     return {uid: unpack(records[uid]) if uid in records else None for (uid,) in rows}
 
 
+def stored_bytes(con: sqlite3.Connection) -> int:
+    """The size of all contents."""
+    return int(con.execute("SELECT total(size_bytes) FROM contents").fetchone()[0])
+
+
 def counts(con: sqlite3.Connection, *, only_losses: bool = False) -> Counts:
     """Count the archive's objects. With `only_losses` the other numbers are 0."""
     if only_losses:

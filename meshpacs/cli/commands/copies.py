@@ -131,6 +131,8 @@ def overview_lines(view: Json) -> Lines:
         f"It keeps {held} of other clinics: {size(view['held_bytes'])} of"
         f" {size(view['offered_bytes'])}."
     )
+    if (excess := view["held_bytes"] - view["offered_bytes"]) > 0:
+        yield f"  {labels('disk')['too_many_copies'].format(size=size(excess))}"
     yield from _cache_lines(view["cache"])
     yield _member_table(view) or "There is no other clinic yet."
     yield from _risk_lines(view)

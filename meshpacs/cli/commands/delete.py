@@ -1,18 +1,19 @@
-"""`meshpacs delete`: deletes a study from this archive."""
+"""`meshpacs delete`: deletes a study from this archive, or the oldest ones."""
 
 import click
 
 from meshpacs.admin_client.transport import FIND_S, Client
-from meshpacs.admin_client.wording import count_studies, plural, size
+from meshpacs.admin_client.wording import count_studies, labels, plural, size
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
-from meshpacs.cli.output import Json, ask
+from meshpacs.cli.output import Json, ask, progress_events
 from meshpacs.cli.restore_warning import restore_warning
+from meshpacs.cli.typed_options import amount
 from meshpacs.node.core.home import Home
 
 COMMANDS = {
     "Privacy and retention": {
-        "delete": "Delete a study from this archive.",
+        "delete": "Delete a study here, or the oldest ones to make room.",
         "expired": "List studies whose retention period has ended.",
     }
 }
@@ -24,22 +25,64 @@ EXPIRED_AT_ONCE = 2_800
 
 
 @node_command()
-@click.argument("study_uid")
+@click.argument("study_uid", required=False)
+@click.option(
+    "--older-than",
+    type=click.IntRange(0),
+    metavar="DAYS",
+    help="Delete own studies whose date is more than this many days ago.",
+)
+@click.option(
+    "--until-free",
+    callback=amount,
+    metavar="GB",
+    help="Delete own studies, oldest first, until this many GB of the disk are free.",
+)
+@click.option("--preview", is_flag=True, help="Only show what would be deleted.")
 @click.option(
     "--even-if-last", is_flag=True, help="Also delete images of which no other clinic has a copy."
 )
 @yes_option
-def delete(study_uid: str, *, even_if_last: bool, yes: bool, home: Home) -> Output:
-    """Delete a study from this clinic's archive. It cannot be undone.
+def delete(
+    study_uid: str | None,
+    *,
+    older_than: int | None,
+    until_free: float | None,
+    preview: bool,
+    even_if_last: bool,
+    yes: bool,
+    home: Home,
+) -> Output:
+    """Delete a study from this clinic's archive, or the oldest ones. It cannot be undone.
 
     The node first asks all clinics for their copies, and refuses if any image would be lost. The
     other clinics keep theirs. `meshpacs find` shows the UID:
 
         meshpacs delete 1.2.826.0.1.17
+
+    --older-than and --until-free make room. They take only own studies of which `copies.least`
+    other clinics keep a verified copy. If a copy is lacking, it is made first, and the study goes
+    when you repeat the command. It exits with 1 if too little can become free.
+
+        meshpacs delete --older-than 730 --until-free 200
     """
+    makes_room = older_than is not None or until_free is not None
+    if makes_room == (study_uid is not None):
+        raise click.UsageError("Give either a STUDY_UID, or --older-than or --until-free.")
+    if makes_room and even_if_last:
+        raise click.UsageError("--even-if-last is only for a single STUDY_UID.")
     client = Client(home)
     yield from restore_warning(home)
+    if makes_room:
+        selection: Json = {"older_than_days": older_than, "free_gb": until_free}
+        yield from _delete_old(client, selection, preview=preview, yes=yes)
+        return
     body: Json = {"study_uid": study_uid, "even_if_last": even_if_last}
+    if preview:
+        look = client.post("/v1/delete", body, answer_s=FIND_S)
+        yield Answer(look)
+        yield from sentences(look)
+        return
     if not yes:
         look = client.post("/v1/delete", body, answer_s=FIND_S)
         question = "Delete it from this archive?" if look["instances"] else "Give it up?"
@@ -48,6 +91,51 @@ def delete(study_uid: str, *, even_if_last: bool, yes: bool, home: Home) -> Outp
     deleted = client.post("/v1/delete", body | {"confirmed": True}, answer_s=None)
     yield Answer(deleted)
     yield from sentences(deleted)
+
+
+def _delete_old(client: Client, selection: Json, *, preview: bool, yes: bool) -> Output:
+    if preview or not yes:
+        view = client.follow("/v1/delete/old", selection)
+        count = view["studies"] + view["waiting"]
+        if preview or not count:
+            yield Answer(view, incomplete=view["lacking_bytes"])
+            yield from _old_sentences(view)
+            return
+        ask(f"Delete {count_studies(count)} from this archive?", *_old_sentences(view))
+        selection = selection | {"most": count, "newest": view["newest"]}
+
+    def describe(progress: Json) -> str:
+        return f"{count_studies(progress['studies'])}, {size(progress['bytes'])}"
+
+    with progress_events("the other clinics verify their copies", describe) as report:
+        view = client.follow("/v1/delete/old", selection | {"confirmed": True}, report)
+    yield Answer(view, incomplete=view["lacking_bytes"])
+    yield from _old_sentences(view)
+
+
+def _old_sentences(view: Json) -> list[str]:
+    """Describe a deletion of old studies or its preview, in the words of the page."""
+    texts: Json = labels("disk")
+
+    def counted(key: str, count: int, count_bytes: int) -> str:
+        form: str = texts[key]["one" if count == 1 else "other"]
+        return form.format(n=count, size=size(count_bytes))
+
+    done = view["deleted"]
+    lines = []
+    if view["studies"]:
+        lines.append(counted("deleted" if done else "to_delete", view["studies"], view["bytes"]))
+    if view["waiting"]:
+        key = "copying" if done else "to_copy"
+        lines.append(counted(key, view["waiting"], view["waiting_bytes"]))
+    lines.append(texts["dates"].format(**view) if lines else texts["none"])
+    for reason, kept in sorted(view["kept"].items()):
+        lines.append(texts[f"kept_{reason}"].format(count=kept, least=view["least"]))
+    if view["lacking_bytes"]:
+        lines.append(texts["lacking"].format(size=size(view["lacking_bytes"])))
+    if view["oldest"]:
+        lines.append(texts["backup"].format(days=view["backup_days"], day=view["in_backup_until"]))
+    return lines
 
 
 def sentences(view: Json) -> list[str]:

@@ -155,6 +155,9 @@ def _archive_details(archive: Json) -> Iterator[tuple[str, str]]:
     if sync_us := archive["disk_sync_p95_us"]:
         disk += f"; most writes are durable within {milliseconds(sync_us)}"
     yield "disk", disk
+    if use := archive.get("disk_use"):
+        parts = {"own": "own studies", "copies": "copies", "cache": "cache", "other": "other files"}
+        yield "disk use", ", ".join(f"{size(use[f'{k}_bytes'])} {v}" for k, v in parts.items())
     if index := archive["text_index"]:
         yield "text index", _text_index(index, archive["studies"])
     if archive["conflicts"]:

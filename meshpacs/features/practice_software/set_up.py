@@ -77,6 +77,7 @@ def set_up(node: NodeService, reports: Reports, migration: Migration) -> Practic
     node.decisions.follow(proposals.reconcile, Home.practice)
     node.decisions.follow(filing.reconcile, Home.results)
     node.decisions.sent_results = outbox.count_filed
+    node.old_studies.open_work.append(outbox.unsent_studies)
     node.add_workers(watcher.worker, proposals.worker)
     context.checks.add(results.problems, kind=ProblemKind.RESULTS, before=node.rejections.problems)
     gdt = GdtFolder(node)

@@ -25,6 +25,8 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
         node.access, gate, retrievals, node.audit, node.decisions,
     )  # fmt: skip
     node.decisions.follow(submissions.reconcile, Home.reports)
+    node.old_studies.open_work.append(partial(store.studies, signed=False))
+    node.old_studies.open_work.append(partial(store.studies, signed=True))
     needs = ReportNeeds(context, node.additions.orders, node.audit)
     node.add_workers(submissions.worker, needs.worker)
     context.checks.add(

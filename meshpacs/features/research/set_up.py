@@ -35,6 +35,7 @@ def _set_up_collections(node: NodeService, reviews: Reviews) -> Collections:
     collections.notify = node.notifier.send
     node.erasure_list.released = collections.sent
     node.decisions.follow(collections.look_again)
+    node.old_studies.open_work.append(collections.sources.originals_in_use)
     node.add_task(collections.run)
     context.checks.add(
         collections.problems,

@@ -5,7 +5,7 @@ It records the holders' leases, lists the studies that lack copies, and agrees t
 
 from collections.abc import Iterable, Sequence
 
-from meshpacs.common.ids import NodeId
+from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.limits import MAX_UNKNOWN_STUDIES_PER_MEMBER
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import LeasedStudy
@@ -37,6 +37,15 @@ class OwedStudy(Frozen):
     def can_get(self, node: NodeId) -> bool:
         """Whether a member can get an offer."""
         return node not in self.settled and (not self.allowed or node in self.allowed)
+
+
+class LeasedElsewhere(Frozen):
+    """This node's copy of a study that it owns, and who else keeps exactly these instances."""
+
+    study_uid: str
+    root: Digest
+    bytes: int
+    holders: tuple[NodeId, ...]
 
 
 class CoordinatorLeases(LeaseRows):
@@ -72,9 +81,10 @@ class CoordinatorLeases(LeaseRows):
                 " LEFT JOIN cached_at USING (study_uid, clinic) WHERE study_uid = ?1 ORDER BY 1",
                 (study.study_uid, study.instances),
             ).fetchall()
+            fetch_back = bool(enough) and study.study_uid not in self._to_be_deleted
             owed.append(
                 OwedStudy(
-                    study, lacking, holders, tuple(settled), allowed, bool(enough),
+                    study, lacking, holders, tuple(settled), allowed, fetch_back,
                     tuple(NodeId(user) for user, _ in users),
                     tuple(NodeId(user) for user, is_whole in users if is_whole),
                     max(0, self.least - good),
@@ -89,6 +99,14 @@ class CoordinatorLeases(LeaseRows):
             self._con.execute(
                 "UPDATE studies SET wanted = ? WHERE study = ? AND wanted >= 0", (wanted, number)
             )
+            self._update([number])
+
+    def replace_own(self, study_uid: str) -> None:
+        """Have one more copy of an own study made, so that a user can delete the one here."""
+        number = self._number(study_uid)
+        if number is not None:
+            self._to_be_deleted.add(study_uid)
+            self._con.execute("DELETE FROM lowered WHERE study_uid = ?", (study_uid,))
             self._update([number])
 
     def set_proved(self, holder: NodeId, study_uid: str, *, proved: bool) -> None:
@@ -134,7 +152,7 @@ class CoordinatorLeases(LeaseRows):
             study = named[study_uid]
             self._save_copy(number, holder, study, now_s, leaving=True)
             self._update([number])
-            if self._leased_others(number, holder, now_s) >= self.least:
+            if len(self._leased_others(number, holder, now_s)) >= self.least:
                 self._con.execute(  # keep the own copy that long, even under another coordinator
                     "UPDATE copies SET until_s = max(until_s, ?) WHERE study = ? AND holder = ?",
                     (still_s, number, self._node),
@@ -158,22 +176,38 @@ class CoordinatorLeases(LeaseRows):
                 "  AND holder = ? AND (NOT leaving OR until_s > ?))",
                 (study.study_uid, study.root, self._node, asker, now_s),
             ).fetchone()
-            if found is not None and self._leased_others(found[0], asker, now_s) >= self.least:
+            if found and len(self._leased_others(found[0], asker, now_s)) >= self.least:
                 confirmed.append(study.study_uid)
         return tuple(confirmed)
 
-    def _leased_others(self, number: int, holder: NodeId, now_s: int) -> int:
-        """How many members except `holder` keep a study's newest version for another day."""
+    def leased_elsewhere(self, now_s: int, study_uid: str = "") -> list[LeasedElsewhere]:
+        """All own studies that are here, or one, with the holders that justify a removal."""
+        rows = self._con.execute(
+            "SELECT study, study_uid, copies.root, size, copies.root = studies.root"  # noqa: S608
+            f" FROM studies CROSS JOIN copies USING (study) WHERE holder = ?1 AND {self._owned}"
+            f" AND study_uid {'=' if study_uid else '>'} ?2"
+            " AND study NOT IN (SELECT study FROM added_to) ORDER BY study",
+            (self._node, study_uid),
+        ).fetchall()
+        return [
+            LeasedElsewhere(
+                uid, root, size, self._leased_others(number, self._node, now_s) if is_newest else ()
+            )
+            for number, uid, root, size, is_newest in rows
+        ]
+
+    def _leased_others(self, number: int, holder: NodeId, now_s: int) -> tuple[NodeId, ...]:
+        """The members except `holder` that keep a study's newest version for another day."""
         # A lease for more than `LEASE_S` from now was noted while this clock was wrong.
-        (kept,) = self._con.execute(
-            "SELECT count(*) FROM copies JOIN studies USING (study) WHERE study = ?"  # noqa: S608
+        rows = self._con.execute(
+            "SELECT holder FROM copies JOIN studies USING (study) WHERE study = ?"  # noqa: S608
             " AND holder != ? AND copies.root = studies.root AND NOT leaving AND NOT failed"
             " AND (holder = ? OR until_s BETWEEN ? AND ?)"
             f" AND holder NOT IN (SELECT node FROM gone) AND NOT {EXCLUDED}",
             (number, holder, self._node, max(now_s + STILL_KEPT_S, self._started_s + LEASE_S),
              now_s + LEASE_S),
-        ).fetchone()  # fmt: skip
-        return int(kept)
+        )  # fmt: skip
+        return tuple(NodeId(other) for (other,) in rows)
 
     def differences(
         self, holder: NodeId, until_s: int, digests: tuple[bytes, ...], now_s: int

@@ -75,6 +75,8 @@ class LeaseRows:
         self._owned = owned_by(node)
         self._started_s = started_s
         self.least = least
+        self._to_be_deleted: set[str] = set()
+        """Own studies that need `least` copies without the one here. A restart forgets them."""
         con.execute(  # `least` may have changed
             "UPDATE studies SET lacking = max(0, max(wanted, ?1) - good)"
             " WHERE decider = ?2 AND lacking != max(0, max(wanted, ?1) - good) AND wanted >= 0"
@@ -398,7 +400,8 @@ class LeaseRows:
         """How many more copies are to be made of a study that this node coordinates."""
         if study.wanted == RESTRICTED:
             return 0
-        lacking = max(study.wanted, self.least) - good
+        least = self.least + 1 if is_here and study.uid in self._to_be_deleted else self.least
+        lacking = max(study.wanted, least) - good
         # An owner fetches its lost copy back even if the others have enough copies.
         must_fetch_back = study.owner == self._node and not is_here and not study.declined
         if must_fetch_back:

@@ -121,6 +121,7 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
         `declined` means that a user deleted it, so this node must not fetch it again by itself. The
         members in `cached_at` have the study, perhaps without a lease.
         """
+        self._to_be_deleted.discard(study_uid)
         number = self._number(study_uid)
         if number is not None:
             self._con.execute("UPDATE studies SET declined = ? WHERE study = ?", (declined, number))

@@ -3,11 +3,14 @@
 No other member is told to delete anything (PROTOCOL 11).
 """
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+
+import trio
 
 from meshpacs.archive.index.database import NewManifest
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import NodeId, short
+from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId
@@ -62,9 +65,10 @@ class LocalDeletion(Component):
         archive = self._context.archive
         entries = await self._context.executor.read(archive.study_entries, study_uid)
         holdings = await self._states.holdings(study_uid)
-        return await self.delete_with(
+        view = await self.delete_with(
             holdings, study_uid, entries, even_if_last=even_if_last, confirmed=confirmed
         )
+        return replace(view, wanted=await self._states.wanted(study_uid)) if confirmed else view
 
     async def delete_with(
         self,
@@ -74,24 +78,24 @@ class LocalDeletion(Component):
         *,
         even_if_last: bool = False,
         confirmed: bool = False,
+        copies: int = 1,
+        last_check: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
     ) -> DeleteView:
-        """Like `delete`, if the study still has `entries`. Only copies in `holdings` count."""
+        """Like `delete`, if the study still has `entries`. Only copies in `holdings` count.
+
+        Each instance needs so many verified `copies`. `last_check` runs after their verification.
+        """
         if not entries and self._context.node not in holdings.lost_at:
             raise LocalFault(
                 "The study {uid} is not in this archive.",
                 "Copy a Study Instance UID that `meshpacs find --scope local` shows.",
             ).format(uid=study_uid)
-        self._holds.check_not_held(study_uid)
-        await self.retention.check(study_uid)
-        for check in self.checks:
-            await check(study_uid)
-        await self._fetcher.wait_for_copy(study_uid)
-        self._fetcher.check_not_fetched(study_uid)
+        await self.check_deletable(study_uid)
         if not confirmed:
             return (await self._look(study_uid, entries, holdings))[0]
         with self._context.events.deleting(study_uid):
             if not even_if_last:
-                holdings = await self._verified(study_uid, entries, holdings)
+                holdings = await self._verified(study_uid, entries, holdings, copies)
             view, last_copies = await self._look(study_uid, entries, holdings)
             if view.last and not even_if_last:
                 raise _last_copy(view)
@@ -100,8 +104,17 @@ class LocalDeletion(Component):
                     "The study {uid} is lost.",
                     "Restore it from a backup, or use --even-if-last to give it up.",
                 ).format(uid=study_uid)
-            view = await self._remove(view, entries, last_copies)
-        return replace(view, wanted=await self._states.wanted(study_uid))
+            await last_check()
+            return await self._remove(view, entries, last_copies)
+
+    async def check_deletable(self, study_uid: str) -> None:
+        """Raise `LocalFault` if a study must stay here, however many copies it has."""
+        self._holds.check_not_held(study_uid)
+        await self.retention.check(study_uid)
+        for check in self.checks:
+            await check(study_uid)
+        await self._fetcher.wait_for_copy(study_uid)
+        self._fetcher.check_not_fetched(study_uid)
 
     async def holdings_at(self, study_uid: str, members: Sequence[NodeId]) -> Holdings:
         """The instances of a study at these members, which are asked without a query."""
@@ -112,17 +125,24 @@ class LocalDeletion(Component):
         )
 
     async def _verified(
-        self, study_uid: str, entries: tuple[InstanceEntry, ...], holdings: Holdings
+        self, study_uid: str, entries: tuple[InstanceEntry, ...], holdings: Holdings, copies: int
     ) -> Holdings:
-        """Have holders verify their copies until each instance has one known undamaged copy."""
+        """Have holders verify their copies until each instance has so many undamaged `copies`.
+
+        An instance with fewer is left out of all holdings.
+        """
         held = dict(holdings.held)
         open_roots = {entry.root for entry in entries}
+        verified = Counter[Digest]()
         for holder in sorted(held.keys() - {self._context.node}):
             asked = open_roots.intersection(entry.root for entry in held[holder])
             good = await self._verified_by(holder, study_uid, asked)
             bad = asked - good
             held[holder] = tuple(entry for entry in held[holder] if entry.root not in bad)
-            open_roots -= asked - bad
+            verified.update(asked - bad)
+            open_roots = {root for root in open_roots if verified[root] < copies}
+        for holder in held.keys() - {self._context.node}:
+            held[holder] = tuple(entry for entry in held[holder] if entry.root not in open_roots)
         return replace(holdings, held={holder: some for holder, some in held.items() if some})
 
     async def _look(

@@ -48,6 +48,10 @@ def _after(day: date, years: int) -> date:
         return day.replace(year=day.year + years, day=28) + timedelta(days=1)
 
 
+class Retained(LocalFault):
+    """A study is within its retention period, or that is unknown."""
+
+
 class Retention:
     """Refuses to delete studies within their retention period, and lists expired ones."""
 
@@ -59,21 +63,26 @@ class Retention:
         """Check that a study may be deleted or erased here.
 
         Raises:
-            LocalFault: this clinic owns it, and it must still be kept.
+            Retained: this clinic owns it, and it must still be kept.
         """
         config = self._context.config.config
         for row in await self._retained(study_uid):
             until = keep_until(row.record, config.retention_years, config.retention_birthday)
             if until is None:
-                raise LocalFault(
+                raise Retained(
                     "This study has no date, so its retention period is unknown.",
                     "To delete it, temporarily set years = 0 under [retention] in config.toml.",
                 )
             if until >= self._today():
-                raise LocalFault(
+                raise Retained(
                     "This study must be kept until {until}.",
                     "The period is set under [retention] in config.toml.",
                 ).format(until=until)
+
+    def keeps_all_of(self, day: date) -> bool:
+        """Whether the period of all own studies of this day, or of a later one, still runs."""
+        years = self._context.config.config.retention_years
+        return bool(years) and _after(day, years) >= self._today()
 
     async def hidden_until(self, study_uid: str) -> date | None:
         """The last day on which hidden instances of a study must be kept; None if it has passed.

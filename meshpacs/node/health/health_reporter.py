@@ -12,6 +12,7 @@ from statistics import median
 import trio
 
 from meshpacs.archive.disk_monitor import DiskState
+from meshpacs.archive.disk_use import UNMEASURED
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.limits import MAX_PROBLEM_CODES
@@ -129,6 +130,10 @@ class HealthReporter(Component):
         s3 = self._context.archive.s3
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())
         growth = self._arrived_by_week if grows else (0,)
+        days = _days_left(status.archive, copies, median(growth) / 7)
+        if days < FULL_DAYS:
+            use = await self._status.disk_use()
+            status = replace(status, archive=replace(status.archive, disk_use=use))
         further = kinds.mark(ProblemKind.DECISIONS, returned_studies(returned))
         further += kinds.mark(ProblemKind.RELAY, limit_problems(status.reached.limits_reached))
         unchosen = list[Problem]()
@@ -148,7 +153,6 @@ class HealthReporter(Component):
         archive = status.archive
         only_here = copies.nowhere_else if copies.on else None
         is_measured = archive.disk_free_bytes > 0 or archive.disk is DiskState.FULL
-        days = _days_left(archive, copies.held_bytes, median(growth) / 7)
         health = ClinicHealth(
             problems=_codes(view.troubles, kinds),
             free_bytes=archive.disk_free_bytes if is_measured else None,
@@ -247,7 +251,7 @@ def assess(
     of_erasures = erasure_problems(
         erasures, status.node, away, now_us, is_founder=status.founder, kinds=kinds
     )
-    of_growth = _growth_problems(status.archive, copies.held_bytes, median(arrived_by_week) / 7)
+    of_growth = _growth_problems(status.archive, copies, median(arrived_by_week) / 7)
     has_copies = status.role is Role.MEMBER
     of_mesh = [
         *kinds.mark(ProblemKind.COPIES, of_copies if has_copies else ()),
@@ -318,24 +322,25 @@ def _version_problems(own: str, peers: Sequence[PeerView]) -> Iterator[Problem]:
 # ---------------------------------------------------------------- disk
 
 
-def _days_left(archive: ArchiveView, copies_bytes: int, bytes_a_day: float) -> float:
+def _days_left(archive: ArchiveView, copies: CopiesView, bytes_a_day: float) -> float:
     """Days until the clinic's own images would be refused.
 
-    Copies for others are removed when this clinic's own images need their space.
+    The cache and copies for others yield when this clinic's own images need their space.
     """
-    left = max(0, archive.disk_free_bytes - archive.disk_keep_free_bytes + copies_bytes)
+    yielding = copies.held_bytes + copies.cache.bytes
+    left = max(0, archive.disk_free_bytes - archive.disk_keep_free_bytes + yielding)
     return left / bytes_a_day if bytes_a_day else math.inf
 
 
 def _growth_problems(
-    archive: ArchiveView, copies_bytes: int, bytes_a_day: float
+    archive: ArchiveView, copies: CopiesView, bytes_a_day: float
 ) -> Iterator[Problem]:
     """Warn in time before the disk is full."""
-    days = _days_left(archive, copies_bytes, bytes_a_day)
+    days = _days_left(archive, copies, bytes_a_day)
     if archive.disk is DiskState.FINE and days < FULL_DAYS:
         yield Problem(
             Health.DEGRADED,
             "The disk will be full in about {n:.0f} days: this clinic stores {m:.1f} GB a week. "
             "Then its images are refused.",
-            "Move the home to a larger disk, or free some space with `meshpacs delete STUDY_UID`.",
+            UNMEASURED if archive.disk_use is None else archive.disk_use.remedy,
         ).format(n=days, m=7 * bytes_a_day / 1000000000.0)

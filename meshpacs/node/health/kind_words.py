@@ -57,12 +57,12 @@ WORDS: dict[int, KindWords] = {
     ProblemKind.DISK_FILLING: KindWords(
         phrase("disk filling"),
         phrase("The disk will soon be full."),
-        phrase("Free some space, or move the home to a larger disk."),
+        phrase("`meshpacs health` there says what fills it, and how to make room."),
     ),
     ProblemKind.DISK_FULL: KindWords(
         phrase("disk full"),
         phrase("The disk is full, so images are refused."),
-        phrase("Free some space, or move the home to a larger disk."),
+        phrase("`meshpacs health` there says what fills it, and how to make room."),
     ),
     ProblemKind.DISK: KindWords(
         phrase("disk fault"),

@@ -8,6 +8,7 @@ import trio
 
 from meshpacs import __version__
 from meshpacs.archive.disk_monitor import DiskMonitor, DiskState
+from meshpacs.archive.disk_use import DiskUse
 from meshpacs.archive.index.reader import Counts
 from meshpacs.archive.scrub_cursor import RereadProgress
 from meshpacs.common.errors import MeshError
@@ -395,11 +396,16 @@ class StatusReporter(Component):
             disk=disk.state,
             disk_keep_free_bytes=archive.keep_free_bytes,
             disk_sync_p95_us=disk.sync_p95_us,
+            disk_use=await self.disk_use() if counts.bytes else None,
             checked=archive.is_checked,
             text_index=None if only_losses else await self._text_index(),
             verified_us=check.completed_us,
             tally=check.tally,
         ), problems
+
+    async def disk_use(self) -> DiskUse | None:
+        """What fills the disk; None if it cannot be measured."""
+        return await self._disk_monitor.use()
 
     async def _text_index(self) -> TextIndexView | None:
         index = self._context.archive.text

@@ -4,6 +4,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from meshpacs.archive.disk_monitor import DiskState
+from meshpacs.archive.disk_use import DiskUse
 from meshpacs.common.ids import Digest, MeshId, Micros, NodeId, QueryId
 from meshpacs.common.members import Role
 from meshpacs.common.problems import Health, Problem
@@ -272,6 +273,8 @@ class ArchiveView(Frozen):
     """The state of the text index; None if it cannot be read."""
     verified_us: Micros = 0
     """When the periodic check last ended a pass over all images."""
+    disk_use: DiskUse | None = None
+    """What fills the disk; None if it was not measured."""
     tally: Tally | None = None
     """The final counts of the last pass of the periodic check."""
 

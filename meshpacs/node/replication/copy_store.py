@@ -183,6 +183,22 @@ class CopyStore(SqliteStore):
         lacking = "SELECT count(*) FROM studies WHERE lacking > 0 AND good = 1 AND ? > 1"
         return int(self._con.execute(lacking, (self.table.least,)).fetchone()[0])
 
+    def unable_to_hold(self, study_uid: str) -> set[NodeId]:
+        """The members that have refused a study, or have failed its storage proof."""
+        rows = self._con.execute(
+            "SELECT holder FROM offers WHERE study_uid = ?1 AND refused UNION"
+            " SELECT holder FROM studies JOIN copies USING (study) WHERE study_uid = ?1 AND failed",
+            (study_uid,),
+        )
+        return {NodeId(holder) for (holder,) in rows}
+
+    def has_extra_copies(self) -> bool:
+        """Whether this node keeps a copy for others of a study that has more than it needs."""
+        return any(
+            total.placement.coordinator != self._node and total.placement.good > self.table.least
+            for total in self.shared.totals()
+        )
+
     def copying(self) -> list[NodeId]:
         """The members that have an open offer of such a study."""
         rows = self._con.execute(

@@ -24,6 +24,8 @@ from meshpacs.mesh.fetching.bulk_server import BulkServer
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.protocol.messages import LeasedStudy, LinkPurpose
+from meshpacs.mesh.replication.coordinator_leases import LeasedElsewhere
+from meshpacs.mesh.replication.extra_copies import room_for_extra
 from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.checks import CHECK_S
@@ -305,7 +307,7 @@ class Replicator:
         progress = self._sources.copy_progress
         report = CopyReport(context, store, contacts, self._rules, progress)
         cache = FetchedCache(
-            context, store, self._fetcher, links, contacts, watcher, self._rules, self._is_needed
+            context, store, self._fetcher, links, contacts, watcher, self._rules, self.is_needed
         )
 
         async def recount() -> None:
@@ -403,6 +405,55 @@ class Replicator:
         if (parts := self._parts) is not None:
             await parts.watcher.compare(study_uids)
 
+    async def leased_elsewhere(self, study_uid: str = "") -> list[LeasedElsewhere]:
+        """All own studies that are here, or one, with the other members that keep them.
+
+        Raises:
+            LocalFault: replication is off.
+        """
+        parts = self._working_parts()
+        if not study_uid:
+            await self._catch_up(parts)
+        now_s = self._context.clock.wall_s()
+        return await parts.store.call(parts.store.table.leased_elsewhere, now_s, study_uid)
+
+    async def can_replace_own(self, study: LeasedElsewhere) -> bool:
+        """Whether a study lacks copies at other members that members with space can make now."""
+        parts = self._working_parts()
+        lacking = self._least - len(study.holders)
+        allowed = self._context.own_allowed_holders()
+        takers = {
+            member
+            for member, space in parts.contacts.spaces.items()
+            if member not in (*study.holders, *parts.contacts.gone)
+            and (not allowed or member in allowed)
+            and self.is_online(member)
+            and room_for_extra(space.offered_bytes, space.used_bytes) >= study.bytes
+        }
+        if self._least == 1 or not 0 < lacking <= len(takers):  # with 1, no copies leave
+            return False
+        unable = await parts.store.call(parts.store.unable_to_hold, study.study_uid)
+        return lacking <= len(takers - unable)
+
+    async def replace_own(self, study_uid: str) -> None:
+        """Have an own study copied until `copies.least` other members keep it."""
+        parts = self._working_parts()
+        await parts.store.call(parts.store.table.replace_own, study_uid)
+        parts.offers.worker.wake()
+
+    def is_online(self, member: NodeId) -> bool:
+        """Whether a member has answered the last contact, and no dial has failed since."""
+        has_answered = self._parts is not None and member in self._parts.contacts.spaces
+        return has_answered and self._context.connections.unreachable_since(member) is None
+
+    async def foreign_bytes(self) -> tuple[int, int]:
+        """The sizes of the leased copies for other clinics, and of the cache."""
+        if (parts := self._parts) is None:
+            return 0, 0
+        offers = parts.store.offers
+        held = await parts.store.do(lambda _: offers.held_bytes() - offers.coming_bytes())
+        return held, (await parts.cache.view()).bytes
+
     def absent_hours(self, node: NodeId) -> int:
         """The usual hours that a member has missed since it was last online."""
         known = self._parts.contacts.attendance.get(node) if self._parts else None
@@ -493,7 +544,7 @@ class Replicator:
         if self._least:
             self._uses.add((study_uid, self._context.node))
 
-    def _is_needed(self, study_uid: str) -> bool:
+    def is_needed(self, study_uid: str) -> bool:
         """Whether a study is being used, or pinned."""
         return (
             study_uid in self._context.events.being_read

@@ -6,7 +6,7 @@ from typing import TypeVar
 
 import trio
 
-from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
+from meshpacs.archive.disk_monitor import CACHE_YIELDS_BYTES
 from meshpacs.archive.s3.home_files import BucketAddress
 from meshpacs.archive.s3.storage import Backlog
 from meshpacs.common.errors import LocalFault, MeshError
@@ -32,9 +32,6 @@ PAUSE = 8.0
 
 LONGEST_PAUSE_S = 10.0
 """The longest pause of a transfer, in seconds."""
-
-FREE_BYTES = 2 * LOW_DISK_BYTES
-"""Disk space that the cache shrinks to keep free, so that there is enough space for copies."""
 
 
 class S3View(Frozen, kw_only=True):
@@ -141,7 +138,7 @@ class S3Service:
             self._backlog = self._s3.backlog()
             self._counted = transactions
         backlog = self._backlog
-        missing = archive.keep_free_bytes + FREE_BYTES - archive.free_bytes()
+        missing = archive.keep_free_bytes + CACHE_YIELDS_BYTES - archive.free_bytes()
         self._is_short = missing > backlog.cached_bytes
         excess = backlog.waiting_bytes + backlog.cached_bytes - int(config.s3_cache_gib * GIB)
         if config.s3 and backlog.cached_bytes and max(excess, missing) > 0:

@@ -24,6 +24,7 @@ from meshpacs.web.page.research.requests import RequestViews
 from meshpacs.web.page.research.review import ReviewViews
 from meshpacs.web.page.results import Results
 from meshpacs.web.page.settings.audit import AuditViews
+from meshpacs.web.page.settings.disk import DiskViews
 from meshpacs.web.page.settings.migration import MigrationViews
 from meshpacs.web.page.settings.modalities import ModalityViews
 from meshpacs.web.page.settings.settings import SettingViews
@@ -59,7 +60,7 @@ def page_app(node: WholeNode, callers: Callers, viewer_files: ViewerFiles | None
         ViewerTools, ExportViews, AttachViews, ReviewViews, ReportViews,
         TimelineViews, ScheduledViews, PracticeViews, RequestViews,
         CollectionViews, CaseViews, PublishViews, MigrationViews, FullViewer, ImageDisplay,
-        ToDoViews, HelpViews, Results,
+        DiskViews, ToDoViews, HelpViews, Results,
     )  # fmt: skip
 
     async def no_such_page(request: Request, error: Exception) -> Response:

@@ -29,6 +29,7 @@ GUIDES = {
     "/settings": "administration",
     "/settings/audit": "patients-and-privacy#audit-log",
     "/settings/backup": "backup-and-restore",
+    "/settings/disk": "disks#make-room",
     "/settings/gdt": "gdt",
     "/settings/mail": "monitoring#alerts-by-mail-or-webhook",
     "/settings/migration": "migration",

@@ -298,6 +298,26 @@ async def delete(world: World, holder: Clinic, study: int) -> None:
 
 
 @step(1)
+async def make_room(world: World, owner: Clinic) -> None:
+    """Delete all own studies that enough other clinics keep."""
+    needs(has_command("delete", "--until-free"))
+    before = set(world.seen[owner].shown)
+    result = await owner.command("delete", "--until-free", 10**6, "--yes")
+    needs(not result.refused)
+    await world.look(owner)
+    gone = before - world.seen[owner].shown
+    studies = {image.study for image in gone}
+    count = result.document["studies"]
+    world.require(Rule.TRUE_REPORT, len(studies) <= count, f"{owner} has deleted {sorted(gone)}")
+    for study in studies:
+        own = world.model.owned(owner, study)
+        world.require(Rule.NOT_LOST, bool(own), f"{owner} has deleted another's study {study}")
+        for receipt in own:
+            receipt.deleted_s = world.model.now_s
+        world.model.decide("delete", owner, study, is_told=False)
+
+
+@step(1)
 async def allow_only(world: World, owner: Clinic, other: str) -> None:
     """Set `copies.members`."""
     needs(other in world.members and other != owner.name)

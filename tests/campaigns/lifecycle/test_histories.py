@@ -47,6 +47,15 @@ def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> No
 
 
 @pytest.mark.expensive
+def test_a_study_that_has_made_room_follows_later_decisions(tmp_path: Path) -> None:
+    steps = read_steps("""
+        receive North 1 A1; receive South 2 B2; make_room North; make_room North;
+        restrict North A1; make_room South; make_room South; fetch South 2""")
+    history = Runner(tmp_path).replay(1, steps)
+    assert history.violation is None, str(history)
+
+
+@pytest.mark.expensive
 def test_a_snapshot_brings_back_no_earlier_list_of_readers(tmp_path: Path) -> None:
     steps = read_steps("""
         take_snapshot East; toggle_relay; toggle_relay; receive East 2 B2;

@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from meshpacs.archive.disk_monitor import CACHE_YIELDS_BYTES
 from meshpacs.common.limits import GIB
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.selection import Selection
@@ -47,6 +48,40 @@ async def test_the_least_recently_used_study_goes_and_only_once_a_size_is_set(me
     await carl.use(STUDIES[1])
     await trio.sleep(SETTLED_S)
     assert [bool(carl.entries(uid)) for uid in STUDIES[:3]] == [True, True, False]
+
+
+def leave_free(node, monkeypatch, free_bytes):
+    """Give a node a disk with so much space for instances, to which deletions add."""
+    size = node.archive.stored_bytes() + free_bytes
+    monkeypatch.setattr(node.archive, "free_bytes", lambda: size - node.archive.stored_bytes())
+
+
+async def test_a_filling_disk_takes_only_as_much_of_the_cache_as_it_needs(
+    mesh, autojump_clock, monkeypatch
+):
+    _, _, carl = await mesh(*map(study, range(3)))
+    for uid in STUDIES[:3]:
+        await carl.use(uid)
+        await trio.sleep(60)
+    await trio.sleep(SETTLED_S)
+    leave_free(carl, monkeypatch, CACHE_YIELDS_BYTES - 1)
+    await trio.sleep(10)
+    assert [bool(carl.entries(uid)) for uid in STUDIES[:3]] == [False, True, True]
+
+
+@pytest.mark.parametrize("has_extra", [False, True])
+async def test_the_cache_yields_the_space_that_keeps_extra_copies(
+    mesh, autojump_clock, monkeypatch, has_extra
+):
+    _, _, carl = await mesh()
+    await carl.use()
+    await trio.sleep(SETTLED_S)
+    carl.settings.copies_space_gib = 1
+    monkeypatch.setattr(carl.parts.store.offers, "held_bytes", lambda: 4000)
+    monkeypatch.setattr(carl.parts.store, "has_extra_copies", lambda: has_extra)
+    leave_free(carl, monkeypatch, CACHE_YIELDS_BYTES + 999)
+    await trio.sleep(10)
+    assert bool(carl.entries()) != has_extra
 
 
 async def test_what_was_fetched_before_there_was_a_cache_goes_in_the_order_of_its_arrival(

@@ -248,6 +248,12 @@ class Outbox(SqliteStore):
             rows = await self.execute(select, ResultState.SENT, json.dumps(list(among)))
         return [uid for (uid,) in rows]
 
+    async def unsent_studies(self) -> list[str]:
+        """The studies with a result that is still to be sent."""
+        select = "SELECT study_uid FROM results WHERE state IN (?, ?, ?)"
+        states = ResultState.INCOMPLETE, ResultState.WAITING, ResultState.REFUSED
+        return [uid for (uid,) in await self.execute(select, *states)] if self.exists else []
+
     async def forget(self, study_uid: str) -> None:
         """Remove a study's orders and unsent results, but not its withdrawals."""
         await self.execute("DELETE FROM answered WHERE study_uid = ?", study_uid)

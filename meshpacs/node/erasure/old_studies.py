@@ -1,0 +1,275 @@
+"""`OldStudies`: makes room by deleting this clinic's oldest studies that other clinics keep.
+
+A study goes only if `copies.least` other clinics have leases on exactly the instances that are
+here, and each of them has just read them all. It also passes the checks of `LocalDeletion`. Nobody
+looks at the single study, so work in progress keeps it, too.
+
+The copy here is usually one of the `copies.least`. Then the first run has another one made, and a
+later run deletes the study.
+"""
+
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from datetime import date, datetime, timedelta
+from functools import partial
+from math import inf
+
+import trio
+
+from meshpacs.common.errors import LocalFault, ungrouped
+from meshpacs.common.ids import DAY_S, NodeId
+from meshpacs.common.instances import study_root
+from meshpacs.common.structs import Component, Frozen
+from meshpacs.mesh.replication.coordinator_leases import LeasedElsewhere
+from meshpacs.node.backup.pruning import RECOVERABLE_S
+from meshpacs.node.core.context import NodeContext
+from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.erasure.local_deletion import LastCopy, LocalDeletion
+from meshpacs.node.erasure.retention import Retained
+from meshpacs.node.erasure.views import KeptFor, OldStudiesView
+from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.replication.replicator import Replicator
+from meshpacs.node.storage_commitment import CommitmentStore
+from meshpacs.node.study_state.holdings import Holdings
+
+AT_ONCE = 4
+"""Studies that the holders verify at the same time."""
+
+EPOCH = date(1970, 1, 1)
+
+OnProgress = Callable[[OldStudiesView], Awaitable[None]]
+
+
+class AgeOrSize(Frozen, kw_only=True):
+    """The studies that are to go. Each limit that is set applies."""
+
+    older_than_days: int | None = None
+    free_gb: float | None = None
+    """The deletion ends once this much of the disk is free."""
+    most: int | None = None
+    newest: date | None = None
+    """With `most`, this keeps a deletion within what its preview has shown."""
+
+
+class _Study(Frozen):
+    day: date
+    leased: LeasedElsewhere
+
+
+class _KeptError(LocalFault):
+    """A study must stay."""
+
+    def __init__(self, reason: KeptFor) -> None:
+        super().__init__(reason)
+        self.reason = reason
+
+
+class OldStudies(Component):
+    _context: NodeContext
+    _deletion: LocalDeletion
+    _copies: Replicator
+    _ownership: Ownership
+    _holds: LegalHolds
+    _commitments: CommitmentStore
+    _kept_inside: Callable[[], Collection[str]]
+
+    def __post_init__(self) -> None:
+        self.open_work: list[Callable[[], Awaitable[Collection[str]]]] = []
+        """Each returns the studies on which a feature has unfinished work."""
+        self._deleting = trio.Lock()
+        """Two runs at once would each free the whole missing space."""
+
+    async def preview(self, selection: AgeOrSize) -> OldStudiesView:
+        """Count the studies that `delete` would take, by the leases; no member is asked.
+
+        Raises:
+            LocalFault: the selection is invalid, or replication is off.
+            Unavailable: the disk is failing.
+        """
+        return await self._run(selection, None, confirmed=False)
+
+    async def delete(
+        self, selection: AgeOrSize, on_progress: OnProgress | None = None
+    ) -> OldStudiesView:
+        """Delete the selected studies, oldest first. Raises like `preview`."""
+        async with self._deleting:
+            return await self._run(selection, on_progress, confirmed=True)
+
+    async def _run(
+        self, selection: AgeOrSize, on_progress: OnProgress | None, *, confirmed: bool
+    ) -> OldStudiesView:
+        context = self._context
+        self._check_selection(selection)
+        today = datetime.fromtimestamp(context.clock.wall_s()).astimezone().date()
+        studies = await self._oldest_first(selection, today)
+        keeps = await self._standing_reasons()
+        wanted_bytes = inf
+        if selection.free_gb is not None:
+            free_bytes = await context.executor.read(context.archive.free_bytes)
+            wanted_bytes = selection.free_gb * 10**9 - free_bytes
+        most = inf if selection.most is None else selection.most
+        view = OldStudiesView(
+            deleted=confirmed,
+            least=context.config.config.copies_least,
+            in_backup_until=str(today + timedelta(seconds=RECOVERABLE_S)),
+            backup_days=RECOVERABLE_S // DAY_S,
+        )
+
+        # Studies count as soon as a task takes them, so that the others take none too many.
+        taken = taken_bytes = 0
+
+        async def work() -> None:
+            nonlocal taken, taken_bytes
+            while taken_bytes < wanted_bytes and taken < most and (study := next(studies, None)):
+                taken += 1
+                taken_bytes += study.leased.bytes
+                try:
+                    await trio.lowlevel.checkpoint()
+                    await self._take(study, keeps, view)
+                except LocalFault as fault:
+                    taken -= 1
+                    taken_bytes -= study.leased.bytes
+                    reason = _reason_of(fault)
+                    view.kept[reason] = view.kept.get(reason, 0) + 1
+                else:
+                    view.note_day(str(study.day))
+                    if on_progress is not None:
+                        async with reporting:
+                            await on_progress(view)
+
+        reporting = trio.Lock()
+        with ungrouped():
+            async with trio.open_nursery() as nursery:
+                for _ in range(AT_ONCE):
+                    nursery.start_soon(work)
+        if wanted_bytes < inf:
+            view.lacking_bytes = max(0, round(wanted_bytes) - taken_bytes)
+        return view
+
+    def _check_selection(self, selection: AgeOrSize) -> None:
+        limits = [n for n in (selection.older_than_days, selection.free_gb) if n is not None]
+        if not limits or not all(0 <= limit < 10**9 for limit in limits):
+            raise LocalFault(
+                "It is not clear which studies are to be deleted.",
+                "Give an age in days, or the space in GB that is to be free.",
+            )
+        if selection.free_gb is not None and self._context.archive.s3.is_on:
+            raise LocalFault(
+                "The images are in an S3 bucket, so deleting them frees no space on the disk.",
+                "Lower archive.s3_cache_gib, or delete by age.",
+            )
+
+    async def _oldest_first(self, selection: AgeOrSize, today: date) -> Iterator[_Study]:
+        """This clinic's studies that are here and old enough."""
+        leased = await self._copies.leased_elsewhere()
+        last = (selection.newest or date.max).toordinal()
+        if selection.older_than_days is not None:
+            last = min(last, today.toordinal() - selection.older_than_days - 1)
+
+        def read() -> list[_Study]:
+            days = self._context.archive.study_days(study.study_uid for study in leased)
+            studies = [
+                _Study(EPOCH + timedelta(days=day), study)
+                for study in leased
+                if (day := days[study.study_uid]) is not None and EPOCH.toordinal() + day <= last
+            ]
+            return sorted(studies, key=lambda study: study.day)
+
+        return iter(await self._context.executor.read(read))
+
+    async def _standing_reasons(self) -> dict[str, KeptFor]:
+        """The studies that are kept whatever their copies are, as far as lists name them."""
+        archive = self._context.archive
+        read = self._context.executor.read
+        uncommitted = [
+            reference.sop_uid
+            for request in await self._commitments.open_requests()
+            for reference in await self._commitments.references(request) or ()
+        ]
+        return {
+            **dict.fromkeys((await read(archive.studies_of, uncommitted)).values(), KeptFor.WORK),
+            **dict.fromkeys(await self._in_work(), KeptFor.WORK),
+            **{conflict.study_uid: KeptFor.VERSIONS for conflict in await read(archive.conflicts)},
+            **dict.fromkeys(await read(lambda: list(self._kept_inside())), KeptFor.RESTRICTION),
+        }
+
+    async def _in_work(self) -> set[str]:
+        return {uid for studies in self.open_work for uid in await studies()}
+
+    async def _take(self, study: _Study, keeps: dict[str, KeptFor], view: OldStudiesView) -> None:
+        """Count a study. Unless this is a preview, delete it or have it copied.
+
+        Raises:
+            LocalFault: it stays.
+        """
+        leased = study.leased
+        uid = leased.study_uid
+        least = self._context.config.config.copies_least
+        if self._deletion.retention.keeps_all_of(study.day):  # spares reading its patient
+            raise _KeptError(KeptFor.RETENTION)
+        if uid in keeps:
+            raise _KeptError(keeps[uid])
+        if self._holds.is_held(uid):
+            raise _KeptError(KeptFor.HOLD)
+        holders = [holder for holder in leased.holders if self._copies.is_online(holder)]
+        waits = len(holders) < least
+        if waits and not await self._copies.can_replace_own(leased):
+            raise _KeptError(KeptFor.COPIES)
+        await self._check_only_ours(uid)
+        entries = await self._context.executor.read(self._context.archive.study_entries, uid)
+        if study_root(entries) != leased.root:  # instances have come since
+            raise _KeptError(KeptFor.COPIES)
+        if waits or not view.deleted:
+            await self._deletion.check_deletable(uid)
+        else:
+            await self._deletion.delete_with(
+                Holdings(dict.fromkeys(holders, entries)),
+                uid,
+                entries,
+                confirmed=True,
+                copies=least,
+                last_check=partial(self._check_again, leased, holders),
+            )
+        if waits:
+            if view.deleted:
+                await self._copies.replace_own(uid)
+            view.waiting += 1
+            view.waiting_bytes += leased.bytes
+        else:
+            view.studies += 1
+            view.bytes += leased.bytes
+
+    async def _check_only_ours(self, study_uid: str) -> None:
+        """Check that no user needs a study just now, and that it has no second owner."""
+        context = self._context
+        # Another owner could delete its own files in reliance on these.
+        owners = await context.executor.read(self._ownership.remaining_owners, study_uid)
+        if owners != {context.node}:
+            raise _KeptError(KeptFor.OWNERS)
+        if self._copies.is_needed(study_uid):
+            raise _KeptError(KeptFor.WORK)
+
+    async def _check_again(self, leased: LeasedElsewhere, holders: Collection[NodeId]) -> None:
+        """Check that nothing has changed while the holders were reading their copies."""
+        uid = leased.study_uid
+        if uid in await self._in_work():
+            raise _KeptError(KeptFor.WORK)
+        if await self._context.executor.read(lambda: uid in self._kept_inside()):
+            raise _KeptError(KeptFor.RESTRICTION)
+        if not any(
+            now.root == leased.root and set(holders) <= set(now.holders)
+            for now in await self._copies.leased_elsewhere(uid)
+        ):
+            raise _KeptError(KeptFor.COPIES)
+        await self._check_only_ours(uid)
+
+
+def _reason_of(fault: LocalFault) -> KeptFor:
+    match fault:
+        case _KeptError():
+            return fault.reason
+        case Retained():
+            return KeptFor.RETENTION
+        case LastCopy():
+            return KeptFor.COPIES
+        case _:  # it is being forwarded, fetched or stored
+            return KeptFor.WORK
