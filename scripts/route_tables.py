@@ -15,6 +15,7 @@ SIMPLE = {
     types.IntType: "integer",
     types.FloatType: "number",
     types.BoolType: "boolean",
+    types.DateType: "date",
     types.NoneType: "null",
 }
 

@@ -35,6 +35,7 @@ from meshpacs.node.backup import routes as backup
 from meshpacs.node.core.routes import Route, SendEvents
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.corrections import routes as corrections
+from meshpacs.node.disk_space import routes as disk_space
 from meshpacs.node.erasure import routes as erasure
 from meshpacs.node.health import routes as health
 from meshpacs.node.membership import routes as membership
@@ -59,6 +60,7 @@ ROUTES = (
     *collections.ROUTES,
     *corrections.ROUTES,
     *datasets.ROUTES,
+    *disk_space.ROUTES,
     *erasure.ROUTES,
     *export.ROUTES,
     *forwarding.ROUTES,

@@ -1,7 +1,5 @@
 """Routes of the admin API for deletion, erasure and legal holds."""
 
-from datetime import date
-
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.routes import Routes, SendEvents
 from meshpacs.node.core.view_json import Json, counts_json, member_json, to_json
@@ -11,9 +9,8 @@ from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.erasure.expired_studies import ExpiredStudies
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import LocalDeletion
-from meshpacs.node.erasure.old_studies import AgeOrSize, OldStudies
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
-from meshpacs.node.erasure.views import DeleteView, EraseView, OldStudiesView
+from meshpacs.node.erasure.views import DeleteView, EraseView
 from meshpacs.node.ownership.ownership import Ownership
 
 ROUTES = Routes()
@@ -45,30 +42,6 @@ async def _delete(
 ) -> object:
     view = await deletion.delete(study_uid, even_if_last=even_if_last, confirmed=confirmed)
     return delete_json(view)
-
-
-@ROUTES.add("POST /v1/delete/old", last_event="result")
-async def _delete_old(
-    old_studies: OldStudies,
-    send: SendEvents,
-    *,
-    older_than_days: int | None = None,
-    free_gb: float | None = None,
-    most: int | None = None,
-    newest: date | None = None,
-    confirmed: bool = False,
-) -> object:
-    """`most` and `newest` keep a deletion within its preview: `studies` plus `waiting`."""
-
-    async def report(view: OldStudiesView) -> None:
-        await send({"event": "progress", "studies": view.studies, "bytes": view.bytes})
-
-    selection = AgeOrSize(
-        older_than_days=older_than_days, free_gb=free_gb, most=most, newest=newest
-    )
-    if confirmed:
-        return await old_studies.delete(selection, report)
-    return await old_studies.preview(selection)
 
 
 @ROUTES.add("POST /v1/copies/remove", last_event="removed")

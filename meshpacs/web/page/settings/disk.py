@@ -8,7 +8,7 @@ from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
-from meshpacs.node.erasure.old_studies import AgeOrSize
+from meshpacs.node.disk_space.old_studies import AgeOrSize
 from meshpacs.typed.numbers import read_number
 from meshpacs.web.page.forms import invalid_form, read_form
 from meshpacs.web.page.settings.settings import settings_page

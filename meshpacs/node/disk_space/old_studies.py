@@ -22,10 +22,10 @@ from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.replication.coordinator_leases import LeasedElsewhere
 from meshpacs.node.backup.pruning import RECOVERABLE_S
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.disk_space.views import KeptFor, OldStudiesView
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import LastCopy, LocalDeletion
 from meshpacs.node.erasure.retention import Retained
-from meshpacs.node.erasure.views import KeptFor, OldStudiesView
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.storage_commitment import CommitmentStore

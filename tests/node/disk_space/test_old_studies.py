@@ -9,7 +9,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
 from meshpacs.features.reports.store import StudyOrigin
 from meshpacs.features.reports.views import DraftView
-from meshpacs.node.erasure.old_studies import AgeOrSize
+from meshpacs.node.disk_space.old_studies import AgeOrSize
 from tests.features.export.test_archive_export import blob, image, take_in
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser

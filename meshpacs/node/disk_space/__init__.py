@@ -1,0 +1,1 @@
+"""What fills the disk, and the deletion of old studies to make room."""
