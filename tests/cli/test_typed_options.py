@@ -34,6 +34,7 @@ READ_ELSEWHERE = {
     "count query": "a text query",
     "case find words": "a text query",
     "help words": "the name of one page or command",
+    "delete until_free": "by `amount`, as it is no date",
     "label labels": "values may have commas",
     "up only_neighbour": "hidden, and checked",
 }

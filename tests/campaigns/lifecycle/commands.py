@@ -16,6 +16,7 @@ from tests.campaigns.lifecycle.images import (
 )
 from tests.campaigns.lifecycle.model import Receipt
 from tests.campaigns.lifecycle.reading import is_open, may_await_consent
+from tests.campaigns.lifecycle.results import send_results
 from tests.campaigns.lifecycle.rules import check_rules
 from tests.campaigns.lifecycle.steps import has_command, needs, step
 from tests.campaigns.lifecycle.versions import (
@@ -301,11 +302,12 @@ async def delete(world: World, holder: Clinic, study: int) -> None:
 async def make_room(world: World, owner: Clinic) -> None:
     """Delete all own studies that enough other clinics keep."""
     needs(has_command("delete", "--until-free"))
+    await send_results(world)  # an unsent result keeps its study
     before = set(world.seen[owner].shown)
     result = await owner.command("delete", "--until-free", 10**6, "--yes")
     needs(not result.refused)
     await world.look(owner)
-    gone = before - world.seen[owner].shown
+    gone = before.difference(world.seen[owner].shown)
     studies = {image.study for image in gone}
     count = result.document["studies"]
     world.require(Rule.TRUE_REPORT, len(studies) <= count, f"{owner} has deleted {sorted(gone)}")

@@ -49,8 +49,8 @@ def test_a_history_that_has_found_a_fault_holds(runner: Runner, rule: str) -> No
 @pytest.mark.expensive
 def test_a_study_that_has_made_room_follows_later_decisions(tmp_path: Path) -> None:
     steps = read_steps("""
-        receive North 1 A1; receive South 2 B2; make_room North; make_room North;
-        restrict North A1; make_room South; make_room South; fetch South 2""")
+        receive North 1 A1; wait_eight_days; make_room North; make_room North; fetch North 1;
+        make_room North; restrict North A1""")
     history = Runner(tmp_path).replay(1, steps)
     assert history.violation is None, str(history)
 

@@ -243,12 +243,12 @@ async def test_priors_are_kept_over_a_restart_until_the_entry_is_cancelled(clini
         await clinics.settled()
     await nord.stop()
     await nord.start()
-    assert all(map(nord.service.copies._is_needed, SELECTED))
+    assert all(map(nord.service.copies.is_needed, SELECTED))
     assert not re.search(r"\b4711\b", nord.home.prefetch_file.read_text())
     cancel_entry(nord.home, entry.accession)
     async with clinics.prefetching():
         await nord.service.prefetch.catch_up()
-        assert not any(map(nord.service.copies._is_needed, SELECTED))
+        assert not any(map(nord.service.copies.is_needed, SELECTED))
 
 
 async def test_the_most_relevant_priors_get_the_space_of_the_cache(clinics):

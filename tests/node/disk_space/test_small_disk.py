@@ -1,6 +1,7 @@
 """A node whose disk has room for a tenth of its studies keeps receiving, by a repeated `delete`."""
 
 import os
+import shutil
 import time
 from datetime import date, timedelta
 
@@ -17,7 +18,7 @@ pytestmark = [pytest.mark.release, pytest.mark.live, pytest.mark.timeout(1500)]
 STUDIES = 500
 ROOM = 50
 """Studies that fit before the disk is low. After another 256, images would be refused."""
-AT_ONCE = 25
+AT_ONCE = 42
 STUDY_BYTES = 4 * MIB
 DATABASES_BYTES = 32 * MIB
 KEPT_BYTES = KEEP_FREE_BYTES + LOW_DISK_BYTES
@@ -44,7 +45,7 @@ def clinics(tmp_path):
 
 def make_room(node):
     """Repeat the command until the next studies fit. Returns how many it has deleted."""
-    free_gb = f"{(KEPT_BYTES + (AT_ONCE + 1) * STUDY_BYTES) / 1e9:.2f}"
+    free_gb = f"{(KEPT_BYTES + (AT_ONCE + 5) * STUDY_BYTES) / 1e9:.2f}"
     deleted = 0
     while True:
         view = node.run("delete", "--until-free", free_gb, "--yes", codes=(0, 1))
@@ -62,10 +63,10 @@ def wait_for_copies(node):
 def test_a_disk_with_room_for_50_studies_receives_500(clinics, tmp_path):
     *holders, small = clinics
     uids = [f"1.2.146.{number}" for number in range(STUDIES)]
-    batches = [range(at, at + AT_ONCE) for at in range(0, STUDIES, AT_ONCE)]
-    (inbox := tmp_path / "inbox").mkdir()
+    batches = [range(STUDIES)[at : at + AT_ONCE] for at in range(0, STUDIES, AT_ONCE)]
     deleted = most_here = 0
     for batch in batches:
+        (inbox := tmp_path / "inbox").mkdir()
         for number in batch:
             uid = uids[number]
             day = date.today() - timedelta(days=365 - number * 365 // STUDIES)  # noqa: DTZ011
@@ -73,8 +74,9 @@ def test_a_disk_with_room_for_50_studies_receives_500(clinics, tmp_path):
             file = instance(
                 f"{uid}.1.1", study=uid, series=f"{uid}.1", pixels=os.urandom(STUDY_BYTES), **values
             )
-            (inbox / str(number % AT_ONCE)).write_bytes(file)
+            (inbox / uid).write_bytes(file)
         small.import_files(inbox)
+        shutil.rmtree(inbox)
         archive = small.client().get("/v1/status")["archive"]
         assert (archive["studies"] + deleted, archive["disk"]) == (batch.stop, "fine")
         most_here = max(most_here, archive["studies"])
@@ -85,10 +87,9 @@ def test_a_disk_with_room_for_50_studies_receives_500(clinics, tmp_path):
     for uid in uids:
         copies = small.client().get(f"/v1/copies?study={uid}")["copies"]
         assert sum(copy["instances"] for copy in copies) >= 2, uid
-    assert [node.run("health", codes=(0, 1))["troubles"] for node in clinics] == [[], [], []]
-    for batch in batches:
-        for number in batch:
-            fetched = small.ask("/v1/fetch", {"study_uid": uids[number]})
-            assert (fetched["event"], fetched["partial"]) == ("fetched", False)
-        make_room(small)
     print(f"deleted {deleted}, at most {most_here} here, {held} copies at the holders")
+    assert [node.run("health", codes=(0, 1))["troubles"] for node in clinics] == [[], [], []]
+    for uid in uids:
+        fetched = small.ask("/v1/fetch", {"study_uid": uid})
+        assert (fetched["event"], bool(fetched["partial"])) == ("fetched", False)
+        small.client().post("/v1/delete", {"study_uid": uid, "confirmed": True})

@@ -65,7 +65,7 @@ async def test_a_filling_disk_takes_only_as_much_of_the_cache_as_it_needs(
         await trio.sleep(60)
     await trio.sleep(SETTLED_S)
     leave_free(carl, monkeypatch, CACHE_YIELDS_BYTES - 1)
-    await trio.sleep(10)
+    await trio.sleep(SETTLED_S)
     assert [bool(carl.entries(uid)) for uid in STUDIES[:3]] == [False, True, True]
 
 
@@ -80,7 +80,7 @@ async def test_the_cache_yields_the_space_that_keeps_extra_copies(
     monkeypatch.setattr(carl.parts.store.offers, "held_bytes", lambda: 4000)
     monkeypatch.setattr(carl.parts.store, "has_extra_copies", lambda: has_extra)
     leave_free(carl, monkeypatch, CACHE_YIELDS_BYTES + 999)
-    await trio.sleep(10)
+    await trio.sleep(SETTLED_S)
     assert bool(carl.entries()) != has_extra
 
 

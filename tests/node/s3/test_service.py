@@ -43,7 +43,7 @@ def quiet(*_):
 @pytest.fixture
 async def mesh(tmp_path, monkeypatch):
     monkeypatch.setattr(service, "POLL_S", 0.05)
-    monkeypatch.setattr(service, "FREE_BYTES", 0)
+    monkeypatch.setattr(service, "CACHE_YIELDS_BYTES", 0)
     for reader in (metadata_preparation, text_indexing):  # they would fill the cache again
         monkeypatch.setattr(reader, "POLL_S", 1e9)
     async with local_mesh(tmp_path) as mesh:
