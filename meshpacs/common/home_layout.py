@@ -148,6 +148,9 @@ class HomeLayout:
 
     # ------------------------------------------------------------ settings and access
     config = HomeFile("config.toml", "the settings", KEPT, STOPS, NONE, required=True)
+    listed_clinics = HomeFile(
+        "listed-clinics.json", "the clinics that names in `config.toml` mean", YES, ANEW, NONE
+    )
     token_file = HomeFile("admin.token", "the token of the admin API", YES, ANEW, NONE)
     users_file = HomeFile("users.json", "users, password digests and TOTP keys", KEPT, FAILS, NONE)
     tokens_file = HomeFile("tokens.json", "digests of the tokens of API clients", KEPT, FAILS, NONE)

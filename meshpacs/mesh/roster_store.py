@@ -53,11 +53,12 @@ class RosterLog(Mutable):
     valid_bytes: int | None = None
     """Length of the file without a failed append; None before the first append."""
 
-    def read(self) -> tuple[list[tuple[Kind, bytes]], str]:
+    def read(self, *, may_repair: bool = True) -> tuple[list[tuple[Kind, bytes]], str]:
         """Return all records in order, and a warning if the last append is incomplete.
 
         After a crash only the last append can be incomplete, and no task has relied on it yet. Its
-        bytes are moved to a file beside the log, in case the cause was not a crash.
+        bytes are moved to a file beside the log, in case the cause was not a crash. Without
+        `may_repair` the file stays as it is, so that a running node may be appending to it.
 
         Raises:
             Damaged: the file is not a roster log, or a record before the last append is invalid.
@@ -69,7 +70,8 @@ class RosterLog(Mutable):
         if not data.startswith(MAGIC):
             if not MAGIC.startswith(data):
                 raise self._damaged()
-            remove_file(self.path)
+            if may_repair:
+                remove_file(self.path)
             return [], ""
         records: list[tuple[Kind, bytes]] = []
         at = len(MAGIC)
@@ -80,7 +82,7 @@ class RosterLog(Mutable):
             if zlib.crc32(payload).to_bytes(4, "big") != data[end - 4 : end]:
                 if _has_mark(data, at + 1):
                     raise self._damaged()
-                return records, self._move_aside(data, at)
+                return records, self._move_aside(data, at) if may_repair else ""
             if payload[0] < len(KINDS):
                 records.append((KINDS[payload[0]], payload[1:]))
             elif payload[0] != MARK:

@@ -300,13 +300,13 @@ class DeliveryService:
         allowed = context.config.config.shared_for
         if member is None or member.role is not Role.MEMBER:
             return "NOT OF ROLE MEMBER"
-        if EVERY_MEMBER not in allowed and not context.is_listed(peer, allowed):
+        if EVERY_MEMBER not in allowed and peer not in context.listed("dicom.shared_for"):
             log.warning(
                 "delivery_refused",
                 peer=short(peer),
                 name=member.name,
                 destination=order.destination,
-                mend=f"Add {member.name!r} or its id {peer.hex()} to dicom.shared_for.",
+                mend=f"Add {member.name!r} or its id {short(peer)} to dicom.shared_for.",
             )
             return "THIS MEMBER MAY NOT USE ITS DESTINATIONS"
         if (

@@ -33,6 +33,7 @@ from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import StoredIdentity
+from meshpacs.node.core.listed_clinics import ListedClinics
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.own_addresses import advertised, on_this_host
 from meshpacs.node.membership.membership import Membership
@@ -123,6 +124,8 @@ class Network:
         roster_store = RosterStore(
             RosterLog(home.roster_log), executor.keep_boots, roster.everything
         )
+        listed_clinics = ListedClinics(home, roster, stored_identity.identity.node)
+        listed_clinics.meanings(config.config)  # before any member's new name arrives
         self.context = NodeContext(
             home=home,
             config=config,
@@ -131,6 +134,7 @@ class Network:
             clock=clock,
             executor=executor,
             requests=requests,
+            listed_clinics=listed_clinics,
             typed_addresses=typed_addresses,
             called_through=self.connector.through,
             roster_store=roster_store,

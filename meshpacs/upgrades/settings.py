@@ -7,6 +7,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.mesh.replication.lease_schema import owned_by
+from meshpacs.node.core.clinic_names import shown_names
 from meshpacs.node.core.config import ALL_MEMBERS, UNCONFIRMED
 from meshpacs.node.core.config_change import change_settings, remove_setting
 from meshpacs.node.core.config_file import RETIRED_KEYS, load_config
@@ -76,7 +77,7 @@ def _keep_present_holders(home: Home) -> None:
     own = stored.identity.node
     holders = _holders(home, own) & possible_holders(stored.roster, own).keys()
     entries = (UNCONFIRMED, *sorted(node.hex() for node in holders)) if holders else ()
-    change_settings(home.config, {"copies.members": entries})
+    change_settings(home.config, {"copies.members": entries}, clinics=shown_names(stored.roster))
 
 
 def _holders(home: Home, own: NodeId) -> set[NodeId]:

@@ -205,7 +205,7 @@ async def test_a_revoked_member_is_disconnected_and_neither_asked_nor_admitted_a
         assert (await nord.service.status.report()).roster.revoked == (gone.node,)
         await sued.stop()
         await sued.start()
-        with pytest.raises(LocalFault, match="matches no member"):
+        with pytest.raises(LocalFault, match="does not match any member"):
             await nord.service.membership.revoke("Sued")
         assert nord.context.connections.links_with(gone.node) == ()
 

@@ -281,7 +281,9 @@ def _ask_for_holders(home: Home) -> None:
         while typed := click.prompt(question, "", show_default=False, err=True).strip():
             try:
                 holders = read_holders([typed], clinics, config.copies_least)
-                change_settings(home.config, {"copies.members": holders}, refuse_all_holders)
+                change_settings(
+                    home.config, {"copies.members": holders}, refuse_all_holders, clinics=clinics
+                )
             except MeshError as error:
                 print_lines(warning(f"{error.what} {error.mend}", "yellow"))
             else:

@@ -9,6 +9,7 @@ from typing import Any
 
 from meshpacs.common.disk import disk_faults, locked, write_durably
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import parse_toml, read_text
@@ -40,28 +41,33 @@ def change_settings(
     prepare: Prepare | None = None,
     *,
     may_set_policy: bool = False,
+    clinics: Mapping[NodeId, str] | None = None,
 ) -> tuple[str, ...]:
     """Write these values by key, all or none; return the keys whose value has changed.
 
     A running node notices the changed file by itself. The change is audited.
     `copies.policy` runs code, so only a caller that could edit the file anyway `may_set_policy`.
+    The names of the `clinics` are written beside their ids.
 
     Raises:
         LocalFault: a key is unknown, or the file would be invalid. It is unchanged then.
     """
     fields = {key: config_file.field_of(key, file.name) for key in values}
+    names = clinics or {}
     with disk_faults(file), locked(file):
         text = read_text(file)
         before: Config | None = None
+        lost: Mapping[str, str] = {}
         with suppress(LocalFault):  # the change may correct the mistake
             before = config_file.parse_config(text, file.name)
+            lost = config_file.lost_settings(file)
         changes = {
             key: value
             for key, value in values.items()
-            if before is None or getattr(before, fields[key]) != value
+            if before is None or getattr(before, fields[key]) != value or key in lost
         }
         policy = written_policy(text, file.name)
-        text = _with_values(text, changes, file.name)
+        text = _with_values(text, changes, file.name, names)
         config = config_file.parse_config(text, file.name)
         if config.copies_policy != policy and not may_set_policy:
             raise LocalFault(
@@ -84,7 +90,8 @@ def change_settings(
     for key, value in changes.items():
         # The address of a webhook is often its password, too.
         shown = "***" if value and key == "notify.webhook" else shown_value(key, value)
-        record_change(file.parent, f"setting {key} = {config_file.toml_value(shown)}")
+        written = config_file.toml_value(config_file.with_names(shown, names))
+        record_change(file.parent, f"setting {key} = {written}")
     return tuple(changes)
 
 
@@ -92,9 +99,10 @@ def _note_vital_settings(file: Path, config: Config) -> None:
     """Record the settings that a node's file must not lose; see `ConfigFile`."""
     home = Home(file.parent)
     if file == home.config and home.has_node:
-        facts = {
-            key: fact for key, fact in home.facts().items() if key not in config_file.VITAL_KEYS
-        }
+        # A setting that the file has lost stays on record, even if another one is set.
+        written = {SETTINGS[field].key for field in config_file.written_fields(file)}
+        renewed = written.intersection(config_file.VITAL_KEYS)
+        facts = {key: fact for key, fact in home.facts().items() if key not in renewed}
         home.write_mesh_file({"format": "1"} | facts | config_file.vital_settings(config))
 
 
@@ -123,7 +131,8 @@ def preview_settings(file: Path, values: Mapping[str, Value]) -> Config:
     Raises:
         LocalFault: as for `change_settings`.
     """
-    return config_file.parse_config(_with_values(read_text(file), values, str(file)), str(file))
+    text = _with_values(read_text(file), values, str(file), {})
+    return config_file.parse_config(text, str(file))
 
 
 def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
@@ -166,7 +175,9 @@ def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
         raise LocalFault("{key} cannot be {text!r}.", remedy).format(key=key, text=text) from None
 
 
-def _with_values(text: str, values: Mapping[str, Value], file: str) -> str:
+def _with_values(
+    text: str, values: Mapping[str, Value], file: str, names: Mapping[NodeId, str]
+) -> str:
     """The file's text with these values set.
 
     Raises:
@@ -180,7 +191,7 @@ def _with_values(text: str, values: Mapping[str, Value], file: str) -> str:
             raise LocalFault("{file}: {key} has a control character.", "Type it again.").format(
                 file=file, key=key
             )
-        text = _with_value(text, key, value)
+        text = _with_value(text, key, value, names)
         try:
             tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
@@ -203,21 +214,24 @@ class _Statement(Frozen):
     """The key with its table; empty for a header."""
 
 
-def _with_value(text: str, key: str, value: Value) -> str:
+def _with_value(text: str, key: str, value: Value, names: Mapping[NodeId, str]) -> str:
     lines = text.removesuffix("\n").split("\n")
     statements = list(_statements(lines))
     setting = SETTINGS[config_file.field_of(key, "")]
     if old := next((statement for statement in statements if statement.key == key), None):
         name, _, written = "\n".join(lines[old.start : old.end]).partition("=")
         comments = [token["comment"] for token in _TOKEN.finditer(written) if token["comment"]]
-        # Comments between the lines of a list move above it.
-        after = comments.pop() if comments and written.endswith(comments[-1]) else ""
+        comments = [text for text in comments if not text.startswith(config_file.NAMES_COMMENT)]
+        # Comments between the lines of a list move above it, and so does one that names displace.
+        after = config_file.names_comment(value, names)
+        if not after and comments and written.endswith(comments[-1]):
+            after = comments.pop()
         lines[old.start : old.end] = [
             *(comment.lstrip() for comment in comments),
             f"{name}= {config_file.toml_value(value)}{after}",
         ]
         return "\n".join(lines) + "\n"
-    new = config_file.setting_lines(setting, value)
+    new = config_file.setting_lines(setting, value, names)
     dotted = [
         statement
         for statement in statements

@@ -12,7 +12,7 @@ import msgspec
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.file_watch import FileWatch
-from meshpacs.common.ids import Micros
+from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.text_files import in_toml_terms, parse_toml, read_text
@@ -21,6 +21,7 @@ from meshpacs.node.core.config import (
     COPIES_MOST,
     DEFAULTS,
     SETTINGS,
+    WHOLE_ID,
     Config,
     Setting,
     Value,
@@ -40,6 +41,9 @@ VITAL_KEYS = (
     "copies.members",
 )  # fmt: skip
 """Settings whose silent return to the default would mix up patients, disclose or lose studies."""
+
+NAMES_COMMENT = "  # ids of "
+"""Begins the comment that says whom a value means. It is replaced together with the value."""
 
 
 class ConfigView(Frozen):
@@ -164,6 +168,14 @@ def vital_settings(config: Config) -> dict[str, str]:
     }
 
 
+def lost_settings(file: Path) -> dict[str, str]:
+    """The `vital_settings` that were chosen for a node, and that its file no longer has."""
+    written = written_fields(file)
+    home = Home(file.parent)
+    facts = home.facts() if file == home.config and home.has_node else {}
+    return {key: facts[key] for key in VITAL_KEYS if key in facts and FIELDS[key] not in written}
+
+
 class ConfigFile:
     """The configuration file and its current values. A changed file replaces all values or none."""
 
@@ -188,17 +200,13 @@ class ConfigFile:
     def _load(self) -> Config:
         """Refuse a file that has replaced the node's own, as a script's template does."""
         config = load_config(self.file, self._flags)
-        written = written_fields(self.file)
-        home = Home(self.file.parent)
-        facts = home.facts() if self.file == home.config and home.has_node else {}
-        chosen = (key for key in VITAL_KEYS if key in facts)
-        lost = [f"{key} = {facts[key]}" for key in chosen if FIELDS[key] not in written]
-        if lost:
+        if lost := lost_settings(self.file):
+            settings = ", ".join(f"{key} = {value}" for key, value in lost.items())
             raise LocalFault(
                 "{file} has lost settings that were chosen for this node: {settings}.",
                 "If another file has replaced it, put the node's own back, for example from a "
                 "backup. Otherwise add these settings, and check who may read your studies.",
-            ).format(file=self.file, settings=", ".join(lost))
+            ).format(file=self.file, settings=WHOLE_ID.sub(lambda found: found[0][:8], settings))
         return config
 
     @property
@@ -256,7 +264,7 @@ class ConfigFile:
         return self.view
 
 
-def default_toml(config: Config) -> str:
+def default_toml(config: Config, clinics: Mapping[NodeId, str] | None = None) -> str:
     """The text of the file that `init` and `join` write."""
     lines = [
         "# The configuration of one meshpacs node. `meshpacs config check` checks it.",
@@ -268,17 +276,40 @@ def default_toml(config: Config) -> str:
         if setting.table != table:
             table = setting.table
             lines += ["", f"[{table}]"]
-        lines += setting_lines(setting, getattr(config, field))
+        lines += setting_lines(setting, getattr(config, field), clinics or {})
     return "\n".join(lines) + "\n"
 
 
-def setting_lines(setting: Setting, value: Value) -> list[str]:
+def setting_lines(setting: Setting, value: Value, clinics: Mapping[NodeId, str]) -> list[str]:
     """The comment of a setting, and the line with its value."""
     comment = setting.comment + (" Takes effect at the next start." if setting.restart else "")
     lines = [f"# {line}" for line in textwrap.wrap(comment, 98, break_on_hyphens=False)]
     if value in ("", ()):
         lines.append(f"# Example: {setting.example}")
-    return [*lines, f"{setting.name} = {toml_value(value)}"]
+    return [*lines, f"{setting.name} = {toml_value(value)}{names_comment(value, clinics)}"]
+
+
+def _label(entry: Value, clinics: Mapping[NodeId, str]) -> str:
+    """The name and short id of the clinic whose whole id this is; otherwise empty."""
+    node = next((node for node in clinics if node.hex() == entry), None)
+    if node is None:
+        return ""
+    suffix = f" ({short(node)})"
+    return "".join(filter(str.isprintable, clinics[node])).removesuffix(suffix) + suffix
+
+
+def names_comment(value: Value, clinics: Mapping[NodeId, str]) -> str:
+    """The comment after a value that has ids of these clinics; otherwise empty."""
+    entries = value if isinstance(value, tuple) else (value,)
+    labels = ", ".join(filter(None, (_label(entry, clinics) for entry in entries)))
+    return labels and NAMES_COMMENT + labels
+
+
+def with_names(value: Value, clinics: Mapping[NodeId, str]) -> Value:
+    """A value with names and short ids in place of the whole ids of these clinics."""
+    if isinstance(value, tuple):
+        return tuple(_label(entry, clinics) or entry for entry in value)
+    return _label(value, clinics) or value
 
 
 def toml_value(value: Value) -> str:

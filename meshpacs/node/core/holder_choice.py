@@ -3,10 +3,11 @@
 from collections.abc import Collection, Iterable, Mapping
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import NodeId, short
+from meshpacs.common.ids import NodeId
 from meshpacs.common.members import Role, folded_name
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.mesh.membership.roster import Roster
+from meshpacs.node.core.clinic_names import find_clinic
 from meshpacs.node.core.config import ALL_MEMBERS, UNCONFIRMED, Config
 from meshpacs.typed.lists import read_list
 
@@ -47,7 +48,8 @@ def read_holders(
     entries = [entry for text in typed for entry in read_list(text, names=clinics.values())]
     if entries == [ALL_MEMBERS]:
         return (ALL_MEMBERS,)
-    return holder_ids({_clinic(entry, clinics) for entry in entries}, least)
+    kind = phrase("other clinic with an archive")
+    return holder_ids({find_clinic(entry, clinics, kind) for entry in entries}, least)
 
 
 def holder_ids(holders: Collection[NodeId], least: int) -> tuple[str, ...]:
@@ -62,19 +64,3 @@ def holder_ids(holders: Collection[NodeId], least: int) -> tuple[str, ...]:
             "Choose at least {clinics}.",
         ).format(clinics=counted(needed, "other clinic", "other clinics"))
     return tuple(sorted(node.hex() for node in holders))
-
-
-def _clinic(entry: str, clinics: Mapping[NodeId, str]) -> NodeId:
-    found = [
-        node
-        for node, name in clinics.items()
-        if folded_name(entry) in (folded_name(name), short(node), node.hex())
-    ]
-    if len(found) == 1:
-        return found[0]
-    listed = ", ".join(f"{clinics[node]} ({short(node)})" for node in found or clinics)
-    if found:
-        what = phrase("Several clinics are called {entry!r}.", entry=entry)
-    else:
-        what = phrase("No other clinic with an archive is called {entry!r}.", entry=entry)
-    raise LocalFault(what, phrase("Choose by name or id from: {names}.", names=listed))

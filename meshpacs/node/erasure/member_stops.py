@@ -19,9 +19,9 @@ from meshpacs.mesh.signed_notes.study_notes import (
 )
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.clinic_names import find_clinic
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.views import MemberStop
-from meshpacs.node.ownership.handovers import find_node
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 
@@ -82,9 +82,7 @@ class MemberStops(Component):
         """A present or former member."""
         context = self._context
         check_founder(context)
-        return find_node(
-            context, who, context.chosen_names(), phrase("present or former member"), ""
-        )
+        return find_clinic(who, context.chosen_names(), phrase("present or former member"))
 
     async def _decided(self, member: NodeId, studies: int, how: str) -> MemberStop:
         name = self._context.name_of(member)

@@ -26,6 +26,7 @@ from meshpacs.mesh.replication.presence import ALWAYS, is_usual, unpack_hours
 from meshpacs.mesh.transport.link import Connection, Link
 from meshpacs.mesh.transport.metrics import CounterView
 from meshpacs.node.core.checks import CHECK_S
+from meshpacs.node.core.clinic_names import duplicate_names
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import only_loopback, reach
 from meshpacs.node.health.address_findings import with_address_change
@@ -505,7 +506,7 @@ class StatusReporter(Component):
             yield Problem(
                 Health.DEGRADED, fork, "That founder's key is used in two places, or stolen."
             )
-        duplicates = self._context.duplicate_names()
+        duplicates = duplicate_names(self._context.roster)
         if duplicates:
             listed = ", ".join(f"{name} ({short(node)})" for node, name in duplicates.items())
             yield Problem(

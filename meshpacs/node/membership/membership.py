@@ -5,7 +5,6 @@ founder's entries only once they are durable.
 """
 
 from collections.abc import Callable
-from difflib import get_close_matches
 
 import trio
 
@@ -16,7 +15,6 @@ from meshpacs.common.ids import Micros, NodeId, short
 from meshpacs.common.limits import MAX_ADDRESSES
 from meshpacs.common.logger import log
 from meshpacs.common.members import Role
-from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import replace
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.membership.founder_chains import Close, Founder, Retire, Revoke, write_entry
@@ -31,13 +29,11 @@ from meshpacs.mesh.protocol.messages import Knock, RosterItems, Welcome
 from meshpacs.mesh.replication.holder_sets import HolderSets, read_holder_sets
 from meshpacs.mesh.transport.join import admit_joiner, answer_join_request
 from meshpacs.mesh.transport.link import Link
+from meshpacs.node.core.clinic_names import find_clinic, present_names
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.own_addresses import advertised, on_this_host, only_loopback, only_private
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.node.membership.views import AwayView, InviteView, MemberView
-
-SHORTEST_ID = 4
-"""Fewest hexadecimal digits that select a member by its id; fewer are probably a typing error."""
 
 MAX_INVITE_S = 366 * 86_400
 """Longest validity of an invite: a year and a day."""
@@ -162,7 +158,6 @@ class Membership:
         identity = context.stored_identity.identity
         config = context.config.config
         addresses = self.advertised
-        name = config.name
         is_restored = context.home.restored.exists()
 
         def work(engine: Engine, now: Micros) -> tuple[bool, list[Effect]]:
@@ -205,7 +200,7 @@ class Membership:
                 node=identity.node,
                 number=number,
                 chain=identity.chain,
-                name=name,
+                name=config.name,
                 addresses=addresses,
                 version=__version__,
                 destinations=destinations,
@@ -230,7 +225,8 @@ class Membership:
         changed = await context.engine_driver.call(work)
         if changed:
             shares = len(self._destinations or ())
-            log.info("record_published", name=name, addresses=list(addresses), shares=shares)
+            log.info("record_published", name=config.name, addresses=list(addresses), shares=shares)
+        await context.listed_clinics.save(context.config.config)
         return changed
 
     def has_roster_of(self, neighbour: NodeId) -> bool:
@@ -458,28 +454,10 @@ class Membership:
         Raises:
             LocalFault: there is none or more than one, or it is this node.
         """
-        context = self._context
-        state = context.roster.state
-        names = context.chosen_names()
-        nodes = [*state.members, *state.suspended]
-        wanted = who.strip()
-        found = [node for node in nodes if names.get(node, "").casefold() == wanted.casefold()]
-        if not found and len(wanted) >= SHORTEST_ID:
-            found = [node for node in nodes if node.hex().startswith(wanted.lower())]
-        if len(found) != 1:
-            count = phrase("more than one member") if found else phrase("no member")
-            spellings = {names[node].casefold(): names[node] for node in nodes if node in names}
-            if not found and (near := get_close_matches(wanted.casefold(), spellings, n=1)):
-                raise LocalFault("{who!r} matches {count}.", "Did you mean {name}?").format(
-                    who=who, count=count, name=spellings[near[0]]
-                )
-            known = ", ".join(f"{names.get(node, '?')} ({short(node)})" for node in found or nodes)
-            raise LocalFault(
-                "{who!r} matches {count}.", "Use the beginning of an id: {known}."
-            ).format(who=who, count=count, known=known)
-        if found[0] == context.node:
+        node = find_clinic(who, present_names(self._context.roster))
+        if node == self._context.node:
             raise LocalFault("{who!r} is this node itself.", "Name another clinic.").format(who=who)
-        return found[0]
+        return node
 
 
 def _as_running(holder_sets: bytes | None) -> bytes | None:

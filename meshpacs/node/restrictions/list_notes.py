@@ -5,6 +5,7 @@ has joined again admits only the members whom the last lists of its former node 
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
 
@@ -78,12 +79,12 @@ class ListNotes(Component):
             entries = versions[newest]
             present = self._entries(field)
             if present != versions.get(applied):  # it was changed here, too
-                entries = _stricter(field, entries, present)
+                entries = self._stricter(field, entries, present)
             await self._take_over(field, entries, key, newest)
         former = self._versions(field, self._is_former_node)
         fact = f"{key} of a former node"
         if (last := max(former)) > self._applied(fact):
-            entries = _stricter(field, former[last], self._entries(field))
+            entries = self._stricter(field, former[last], self._entries(field))
             await self._take_over(field, entries, fact, last)
         if (present := self._entries(field)) != versions[newest]:
             number = max(self._store.now_s, newest + 1, applied + 1)
@@ -108,7 +109,8 @@ class ListNotes(Component):
         key = SETTINGS[field].key
         run = trio.to_thread.run_sync
         if entries != self._entries(field):
-            await run(change_settings, context.home.config, {key: tuple(sorted(entries))})
+            change = partial(change_settings, clinics=context.names())
+            await run(change, context.home.config, {key: tuple(sorted(entries))})
             context.config.reload()
             log.warning("list_restored", setting=key)
         await run(self._table.set_fact, fact, [str(version)])
@@ -126,9 +128,12 @@ class ListNotes(Component):
                 found.setdefault(signed.note.number, set()).update(part.decode().splitlines())
         return found
 
-
-def _stricter(field: str, first: set[str], second: set[str]) -> set[str]:
-    """Combine two lists into one that admits only the members whom both admit."""
-    if field == "readers_blocked":
-        return first | second
-    return second if "*" in first else first if "*" in second else first & second
+    def _stricter(self, field: str, first: set[str], second: set[str]) -> set[str]:
+        """Combine two lists into one that admits only the members whom both admit."""
+        if field == "readers_blocked":
+            return first | second
+        if "*" in first or "*" in second:
+            return second if "*" in first else first
+        meaning = partial(self._context.listed_clinics.meaning, SETTINGS[field].key)
+        admitted = set(map(meaning, first)) - {()}
+        return {entry for entry in second if entry in first or meaning(entry) in admitted}

@@ -9,6 +9,7 @@ from meshpacs.common.structs import Frozen
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.dicom.x509_certificates import hosts_of
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.core.clinic_names import find_clinic, present_names
 
 
 class NoLinkAddress(LocalFault):
@@ -31,9 +32,15 @@ def link_address(node: WholeNode, wanted: str = "", seen_at: str = "") -> LinkAd
     """
     config = node.context.config.config
     names = node.names()
-    wanted = (wanted or config.sharing_through).strip()
+    if wanted := wanted.strip():
+        members = {find_clinic(wanted, present_names(node.context.roster))}
+    else:
+        members = node.context.listed("sharing.through")
+        wanted = node.context.listed_clinics.shown(
+            "sharing.through", config.sharing_through
+        ).strip()
     own = config.sharing_meeting_place.rstrip("/")
-    if own and wanted.casefold() in ("", config.name.casefold()):
+    if own and (not wanted or node.node in members):
         return LinkAddress(own)
     if not wanted and (page := _page_address(node, seen_at)):
         return LinkAddress(page, local=True)
@@ -53,7 +60,7 @@ def link_address(node: WholeNode, wanted: str = "", seen_at: str = "") -> LinkAd
             "`sharing.through` empty. For others, a node that browsers can reach sets "
             "`sharing.meeting_place`.",
         )
-    chosen = others.get(node.membership.find_member(wanted)) if wanted else None
+    chosen = next((others[member] for member in members if member in others), None)
     if chosen is None:
         known = ", ".join(f"{names[member]} ({address})" for member, address in others.items())
         raise NoLinkAddress(

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from meshpacs.common.ids import DAY_S
+from meshpacs.node.core.config_file import load_config
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.hosts import with_threads
 from tests.campaigns.lifecycle.images import Image, images_in, study_uid
@@ -352,6 +353,11 @@ async def join_again(world: World, former: str) -> None:
             is_certain = each.binds(world.founder) and each.by in (world.founder, old[-1])
             model.end([] if is_certain else [inherited], None)
     await world.settle(*RECONNECT_S)
+    former_entries = {former, *(each.node.hex() for each in old)}
+    for owner in world.running:  # a holder's rights do not pass to its new node
+        holders = set(load_config(owner.home.config).copies_members)
+        if owner is not clinic and holders & former_entries:
+            await owner.configure("members", sorted(holders - former_entries | {clinic.node.hex()}))
 
 
 @step(4)

@@ -20,6 +20,7 @@ from meshpacs.dicom.scp.accepted_association import LATER, NO_TLS, destination_c
 from meshpacs.dicom.scp.sub_operations import DeliverySender
 from meshpacs.dicom.scu.requestor import NotReached
 from meshpacs.mesh.protocol.messages import Ping
+from meshpacs.node.core.clinic_names import duplicate_names
 from meshpacs.node.delivery import DeliveryInterrupted
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from testbed.nodes import free_ports
@@ -495,7 +496,8 @@ async def test_the_sharing_member_decides_who_may_use_its_destinations(tmp_path:
             ((), refused, refused),
             ((" ost",), refused, DeliveryResult(0)),
             ((hexadecimal.upper(),), refused, DeliveryResult(0)),
-            ((hexadecimal[:8], "Nord"), DeliveryResult(0), refused),
+            ((hexadecimal[:8],), refused, DeliveryResult(0)),
+            ((hexadecimal[:7], "Nord"), DeliveryResult(0), refused),
         ):
             config.config = replace(config.config, shared_for=allowed)
             assert (await asked(nord), await asked(ost)) == (of_nord, of_ost), allowed
@@ -504,10 +506,10 @@ async def test_the_sharing_member_decides_who_may_use_its_destinations(tmp_path:
         await namesake.join(await nord.invite(), issuer="FORMER")
         await namesake.start()
         await wait_for_sharers(namesake, "WARD", sued)
-        config.config = replace(config.config, shared_for=("Ost",))
         with trio.fail_after(60):
-            while sued.context.duplicate_names() == {}:
+            while duplicate_names(sued.context.roster) == {}:
                 await trio.sleep(0.01)
+        config.config = replace(config.config, shared_for=("Ost",))
         assert (await asked(namesake), await asked(ost)) == (refused, refused)
         config.config = replace(config.config, shared_for=("*",))
         # Relays neither order deliveries nor perform them.

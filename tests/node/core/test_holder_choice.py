@@ -29,7 +29,7 @@ def test_a_star_allows_all():
 
 @pytest.mark.parametrize(
     ("typed", "least", "error"),
-    [("Sud", 2, "No other"), ("Süd,*", 2, "No other"), ("Hub", 2, "Several"),
+    [("Sud", 2, "any other"), ("Süd,*", 2, "any other"), ("Hub", 2, "more than one"),
      ("", 2, "too few"), ("Süd,süd", 3, "too few")],
 )  # fmt: skip
 def test_an_unclear_choice_or_one_without_enough_copies_is_refused(typed, least, error):

@@ -227,7 +227,7 @@ async def test_a_misspelt_holder_is_refused_and_the_invite_still_works(tmp_path)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         invite, sued = await nord.invite(), mesh.new_node("Sued")
-        with pytest.raises(LocalFault, match="is called 'Nort'") as refused:
+        with pytest.raises(LocalFault, match="'Nort' does not match any") as refused:
             await setup.join(sued.home, invite, sued.config, holders=["Nort"])
         assert "from: Nord (" in refused.value.mend
         assert not sued.home.has_node
@@ -276,6 +276,10 @@ def test_a_prepared_file_that_is_copied_in_again_opens_no_separate_practice(tmp_
     change_settings(home.config, {"readers.consent": "opt-in"})
     home.config.write_text(template + chosen, encoding="utf-8")
     assert 'readers.consent = "opt-in"' in running.reload().refused
+    change_settings(home.config, {"readers.browse": ()})
+    assert "readers.consent" in running.reload().refused, "another change does not end the guard"
+    change_settings(home.config, {"readers.consent": "opt-out"})
+    assert not running.reload().refused
 
 
 async def test_a_read_only_file_is_used_unless_it_defeats_a_choice(tmp_path, monkeypatch):

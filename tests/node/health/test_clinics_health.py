@@ -77,7 +77,7 @@ async def test_a_misspelt_reader_is_a_problem(pair):
     _, south = pair
     await configure(south, {"health.share": ("Founders", "founder", "North", "South")})
     (problem,) = (await south.service.health.report()).troubles
-    assert "health.share has 'founder'" in problem.what
+    assert "health.share in config.toml has 'founder'" in problem.what
 
 
 async def test_a_repaired_image_is_not_a_new_one(pair, tmp_path):

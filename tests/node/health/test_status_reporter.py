@@ -18,6 +18,7 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import short
 from meshpacs.common.problems import Health
 from meshpacs.mesh.roster_store import RosterLog
+from meshpacs.node.core.clinic_names import duplicate_names
 from meshpacs.node.health import health_reporter
 from meshpacs.node.health import status_reporter as status_module
 from meshpacs.node.health.views import PeerState, Verdict
@@ -298,4 +299,4 @@ async def test_members_with_the_same_name_are_reported_and_shown_with_their_ids(
         assert (
             nord.service.names()[impostor.service.node] == f"SUED ({short(impostor.service.node)})"
         )
-        assert not nord.context.duplicate_names()
+        assert not duplicate_names(nord.context.roster)

@@ -89,12 +89,10 @@ def strangers_in_spite_of_open_lists(context):
     change who may read what, so that the results with and without hiding could not be compared.
     """
     config = context.config.config
-    partners = (*config.copies_members, *config.readers_browse)
+    partners = context.listed("copies.members") | context.listed("readers.browse")
     others = context.other_archives() if config.limits_readers else ()
     return frozenset(
-        node
-        for node in others
-        if not context.is_listed(node, partners) or context.is_listed(node, config.readers_blocked)
+        node for node in others if node not in partners or node in context.listed("readers.blocked")
     )
 
 

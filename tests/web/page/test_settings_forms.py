@@ -62,7 +62,19 @@ async def test_readers_are_chosen_and_an_entry_of_no_member_stays_until_it_is_un
     assert await saved({"browse": "chosen"}) == ((), ("süd", "West"))
     changes = {f"readers.browse:{south}": "on", f"readers.blocked:{south}": None}
     assert await saved(changes) == ((south,), ("West",))
+    refused = await save(browser, "readers", {"readers.blocked:Ost": "on"})
+    assert f"Süd ({south[:8]})" in refused.body.decode()
     assert await saved({"browse": "all", "readers.blocked:West": None}) == (("*",), ())
+
+
+async def test_a_holder_that_has_left_is_shown_by_name_and_can_be_removed(browser):
+    south = (await browser.mesh.member("Süd", browser.north)).context.node.hex()
+    await browser.north.service.change_settings({"copies.members": (south,)})
+    await browser.north.service.membership.revoke("Süd")
+    assert "Süd" in (await browser.get("/settings/replication")).body.decode()
+    assert (await save(browser, "replication", {south: None})).status == 303
+    assert load_config(browser.home.config).copies_members == ()
+    assert (await save(browser, "replication", {south: "on"})).status == 400
 
 
 async def test_a_separate_practice_confirms_its_holders_by_saving_and_cannot_allow_all(browser):

@@ -30,6 +30,7 @@ from meshpacs.features.research.collections.views import OptOutView
 from meshpacs.features.research.reviews.reviews import Reviews
 from meshpacs.mesh.protocol.messages import OpenCollection, WantCount
 from meshpacs.node.audit.messages import Event
+from meshpacs.node.core.clinic_names import find_clinic
 from meshpacs.node.core.member_requests import NoAnswer
 from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.signed_notes.exchange import NoteExchange
@@ -148,17 +149,9 @@ class Collections(Registry):
         return collection
 
     def _clinic(self, name: str) -> NodeId:
-        names = self._context.names()
-        clinics = [
-            n for n, member in self._context.roster.members().items() if member.role is Role.MEMBER
-        ]
-        for node in clinics:
-            if self._context.is_listed(node, [name]) or names[node] == name:
-                return node
-        listed = ", ".join(sorted(names[node] for node in clinics))
-        raise LocalFault("No clinic is called {name}.", "The clinics are: {listed}.").format(
-            name=name, listed=listed
-        )
+        members = self._context.roster.members().values()
+        clinics = {member.node: member.name for member in members if member.role is Role.MEMBER}
+        return find_clinic(name, clinics, phrase("clinic with an archive"))
 
     async def act(self, collection: Collection, action: str, reason: str = "") -> None:
         """Carry out the action that a command or a button of the page names."""

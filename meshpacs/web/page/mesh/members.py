@@ -73,7 +73,7 @@ class MemberViews(Views):
     def _member(self, node: str) -> str:
         """Check that `node` is the full id of a member.
 
-        An abbreviation is refused, and so is a member whose name is another member's id.
+        A name or an abbreviation is refused.
         """
         with suppress(LocalFault):
             if self._node.membership.find_member(node).hex() == node:

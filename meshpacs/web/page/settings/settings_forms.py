@@ -34,16 +34,19 @@ from meshpacs.node.backup.backup import (
 )
 from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import (
+    ALL_MEMBERS,
     DEFAULTS,
     NOTIFY_SMTP,
     SETTINGS,
     UNCONFIRMED,
+    WHOLE_ID,
     Config,
     Value,
     mail_server,
 )
 from meshpacs.node.core.config_change import preview_settings, typed_value
 from meshpacs.node.core.config_file import FIELDS, load_config, toml_value
+from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import default_issuer
 from meshpacs.node.health.channels import SMTP_PORTS
 from meshpacs.node.s3.setup import S3Setup
@@ -100,6 +103,7 @@ LABELS = {
     "backup.folder": "forms.folder", "backup.time": "forms.time",
     "notify.mail": "forms.recipients", "notify.from": "forms.sender",
     "notify.smtp": "forms.mail_server", "notify.webhook": "forms.webhook",
+    "readers.browse": "forms.browse", "readers.blocked": "forms.blocked",
 }  # fmt: skip
 """The text that labels the field of each setting that an error may name."""
 
@@ -247,26 +251,44 @@ class PracticeForm(Form):
         return senders(self.node)
 
 
-class ReadersForm(Form):
-    """The form for `readers`, with a check box `KEY:ENTRY` for each clinic.
+def _ticked_clinics(context: NodeContext, config: Config, key: str) -> Iterator[str]:
+    """The ids of the clinics in a list, and the entries that mean no other clinic."""
+    others = context.other_archives()
+    for entry in getattr(config, FIELDS[key]):
+        if entry not in (ALL_MEMBERS, UNCONFIRMED):
+            nodes = context.listed_clinics.meaning(key, entry)
+            yield from [node.hex() for node in nodes if node in others] or [entry]
 
-    An entry of the lists that matches no clinic also gets a box, so that saving does not drop it.
+
+def _clinic_boxes(context: NodeContext, key: str) -> list[tuple[str, str, bool]]:
+    """The check boxes of a list: entry, label, and whether it is another clinic.
+
+    An entry that is none also gets a box, so that it stays until a user removes it.
     """
+    names = context.names()
+    clinics = {n.hex(): names[n] for n in sorted(context.other_archives(), key=names.__getitem__)}
+    rest = (
+        entry
+        for entry in _ticked_clinics(context, context.config.config, key)
+        if entry not in clinics
+    )
+    return [
+        *((entry, name, True) for entry, name in clinics.items()),
+        *((entry, context.listed_clinics.shown(key, entry), False) for entry in rest),
+    ]
+
+
+class ReadersForm(Form):
+    """The form for `readers`, with a check box `KEY:ENTRY` for each clinic."""
 
     name = "readers"
     lists = ("readers.browse", "readers.blocked")
 
-    def _entries(self, config: Config, key: str) -> Iterator[str]:
-        """The entries of a list, with the names of clinics replaced by their ids."""
-        context = self.node.context
-        for entry in getattr(config, FIELDS[key]):
-            if (key, entry) != ("readers.browse", "*"):
-                named = (n.hex() for n in context.other_archives() if context.is_listed(n, [entry]))
-                yield next(named, entry)
-
     def fields(self, config: Config) -> Fields:
         ticked = {
-            f"{key}:{entry}": "on" for key in self.lists for entry in self._entries(config, key)
+            f"{key}:{entry}": "on"
+            for key in self.lists
+            for entry in _ticked_clinics(self.node.context, config, key)
         }
         ticked["consent"] = config.readers_consent
         return ticked | {"browse": "all" if "*" in config.readers_browse else "chosen"}
@@ -283,16 +305,7 @@ class ReadersForm(Form):
         return values
 
     def facts(self) -> Mapping[str, object]:
-        context = self.node.context
-        names = self.node.names()
-        clinics = {
-            n.hex(): names[n] for n in sorted(context.other_archives(), key=names.__getitem__)
-        }
-        choices = {key: dict(clinics) for key in self.lists}
-        for key, shown in choices.items():
-            for entry in self._entries(context.config.config, key):
-                shown.setdefault(entry, "")
-        return {"choices": choices}
+        return {"choices": {key: _clinic_boxes(self.node.context, key) for key in self.lists}}
 
 
 class GdtForm(Form):
@@ -311,29 +324,25 @@ class ReplicationForm(Form):
     )
 
     def fields(self, config: Config) -> Fields:
-        context = self.node.context
-        listed = (n for n in context.other_archives() if context.is_listed(n, config.holders))
         return {
             **super().fields(config),
             "members": "all" if "*" in config.holders else "chosen",
-            **{node.hex(): "on" for node in listed},
+            **dict.fromkeys(_ticked_clinics(self.node.context, config, "copies.members"), "on"),
             **({UNCONFIRMED: "on"} if UNCONFIRMED in config.copies_members else {}),
         }
 
     def values(self, fields: Fields, config: Config) -> dict[str, Value]:
-        entries = UNCONFIRMED, *(node.hex() for node in self.node.context.other_archives())
-        chosen = (entry for entry in entries if entry in fields)
+        entries = UNCONFIRMED, *config.holders
+        chosen = sorted(name for name in fields if name in entries or WHOLE_ID.fullmatch(name))
         is_limited = fields.get("members") == "chosen" or config.is_separate_practice
         members = tuple(chosen) if is_limited else ("*",)
         return {**super().values(fields, config), "copies.members": members}
 
     def facts(self) -> Mapping[str, object]:
         context = self.node.context
-        names = self.node.names()
-        members = sorted((names[node], node.hex()) for node in context.other_archives())
         config = context.config.config
         return {
-            "members": members,
+            "members": _clinic_boxes(context, "copies.members"),
             "is_separate": config.is_separate_practice,
             "space": config.copies_space_gib * GIB,
         }
@@ -477,6 +486,7 @@ class SettingsForms(Views):
         try:
             before = form.values(present, config)
             changes = {k: v for k, v in form.values(fields, config).items() if v != before[k]}
+            changes = await trio.to_thread.run_sync(context.listed_clinics.with_ids, changes)
             _check_stays_reachable(request, changes)
             if "test" in sent:  # first, because a form that shows an error has saved nothing
                 new = await trio.to_thread.run_sync(preview_settings, context.config.file, changes)
