@@ -104,6 +104,7 @@ LABELS = {
     "notify.mail": "forms.recipients", "notify.from": "forms.sender",
     "notify.smtp": "forms.mail_server", "notify.webhook": "forms.webhook",
     "readers.browse": "forms.browse", "readers.blocked": "forms.blocked",
+    "copies.members": "forms.members",
 }  # fmt: skip
 """The text that labels the field of each setting that an error may name."""
 
