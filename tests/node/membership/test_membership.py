@@ -125,9 +125,9 @@ async def test_a_member_to_revoke_is_given_by_its_name_or_the_beginning_of_its_i
         service = nord.service
         with pytest.raises(LocalFault, match="more than one member"):
             await service.membership.revoke("sued")
-        with pytest.raises(LocalFault, match="no member"):
+        with pytest.raises(LocalFault, match="does not match any member"):
             await service.membership.revoke("Ost")
-        with pytest.raises(LocalFault, match="no member"):
+        with pytest.raises(LocalFault, match="does not match any member"):
             await service.membership.revoke(duplicate.service.node.hex()[:2])
         with pytest.raises(LocalFault, match="itself"):
             await service.membership.revoke("Nord")
