@@ -16,6 +16,7 @@ from meshpacs.archive.executor import READS, ArchiveExecutor
 from meshpacs.common.disk import DiskFull, DiskReadOnly, DiskReserveReached
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.problems import Health
+from meshpacs.common.structs import replace
 
 
 async def measure() -> DiskUse:
@@ -161,7 +162,7 @@ async def test_the_problem_and_each_refusal_say_what_fills_the_disk(tmp_path: Pa
 
 
 @pytest.mark.parametrize(
-    ("largest", "remedy"),
+    ("part", "remedy"),
     [
         ("own_bytes", "meshpacs delete --older-than"),
         ("copies_bytes", "raise copies.space_gib"),
@@ -169,6 +170,16 @@ async def test_the_problem_and_each_refusal_say_what_fills_the_disk(tmp_path: Pa
         ("other_bytes", "Remove other files"),
     ],
 )
-def test_the_remedy_is_for_the_largest_part_of_the_disk(largest: str, remedy: str) -> None:
-    parts = dict.fromkeys(DiskUse.__struct_fields__, 1) | {largest: 2}
-    assert remedy in DiskUse(**parts).remedy
+def test_each_part_of_the_disk_that_matters_has_its_remedy(part: str, remedy: str) -> None:
+    def remedies(others: int, size: int) -> str:
+        parts = dict.fromkeys(("own_bytes", "copies_bytes", "cache_bytes", "other_bytes"), others)
+        return DiskUse(**parts | {part: size}, free_bytes=0).remedy
+
+    assert remedy in remedies(100, 11)
+    assert remedy not in remedies(100, 9)
+    assert remedy in remedies(10**12, 2 * 10**9)
+
+
+async def test_the_remedy_names_the_clinics_for_which_the_cache_waits() -> None:
+    use = replace(await measure(), cache_waits_for=("Süd", "West"))
+    assert "without an answer from Süd, West." in use.remedy

@@ -13,6 +13,7 @@ async def measure_disk_use(context: NodeContext, copies: Replicator) -> DiskUse:
     """
     archive = context.archive
     copies_bytes, cache_bytes = await copies.foreign_bytes()
+    cache_waits_for = copies.cache_waits_for()
 
     def measure() -> DiskUse:
         stored = on_disk = archive.stored_bytes()
@@ -30,6 +31,7 @@ async def measure_disk_use(context: NodeContext, copies: Replicator) -> DiskUse:
             cache_bytes=cache_part,
             other_bytes=used - on_disk,
             free_bytes=archive.free_bytes(),
+            cache_waits_for=cache_waits_for,
         )
 
     return await context.executor.read(measure)

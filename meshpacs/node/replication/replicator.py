@@ -443,8 +443,11 @@ class Replicator:
 
     def is_online(self, member: NodeId) -> bool:
         """Whether a member has answered the last contact, and no dial has failed since."""
-        has_answered = self._parts is not None and member in self._parts.contacts.spaces
-        return has_answered and self._context.connections.unreachable_since(member) is None
+        return self._parts is not None and self._parts.contacts.is_online(member)
+
+    def cache_waits_for(self) -> tuple[str, ...]:
+        """The names of the absent clinics without which the cache cannot shrink."""
+        return () if self._parts is None else self._parts.cache.awaited_clinics()
 
     async def foreign_bytes(self) -> tuple[int, int]:
         """The sizes of the leased copies for other clinics, and of the cache."""

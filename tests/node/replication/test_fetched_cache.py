@@ -69,6 +69,23 @@ async def test_a_filling_disk_takes_only_as_much_of_the_cache_as_it_needs(
     assert [bool(carl.entries(uid)) for uid in STUDIES[:3]] == [False, True, True]
 
 
+async def test_a_filling_disk_names_an_absent_owner_and_takes_the_cache_once_that_is_back(
+    mesh, autojump_clock, monkeypatch
+):
+    nodes = await mesh()
+    anna, _, carl = nodes
+    await carl.use()
+    await anna.stop()
+    leave_free(carl, monkeypatch, 0)
+    await trio.sleep(1200)  # the next retry is 12 minutes away
+    assert carl.entries()
+    assert carl.copying.cache_waits_for() == (carl.context.name_of(anna.context.node),)
+    await nodes.restart(anna)
+    await trio.sleep(60)
+    assert not carl.entries()
+    assert not carl.copying.cache_waits_for()
+
+
 @pytest.mark.parametrize("has_extra", [False, True])
 async def test_the_cache_yields_the_space_that_keeps_extra_copies(
     mesh, autojump_clock, monkeypatch, has_extra
