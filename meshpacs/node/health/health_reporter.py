@@ -247,6 +247,7 @@ def assess(
         settled=settled,
         kinds=kinds,
         lacks_holders=lacks_holders,
+        is_disk_low=status.archive.disk in (DiskState.LOW, DiskState.FULL),
     )
     of_erasures = erasure_problems(
         erasures, status.node, away, now_us, is_founder=status.founder, kinds=kinds

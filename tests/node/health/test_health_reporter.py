@@ -259,6 +259,12 @@ def test_a_clinic_that_offers_no_space_is_told_so():
     assert "offers no space" not in report(copies=replace(COPIES, on=False, offered_bytes=0))[1]
 
 
+@pytest.mark.parametrize("disk", [DiskState.LOW, DiskState.FULL])
+def test_the_setting_is_not_blamed_if_the_disk_leaves_no_space_to_offer(disk):
+    status = replace(FINE, archive=replace(FINE.archive, disk=disk))
+    assert "offers no space" not in report(status, copies=replace(COPIES, offered_bytes=0))[1]
+
+
 def test_copies_without_proof_are_reported_with_their_clinic():
     level, words = report(copies=replace(COPIES, members=(replace(MEMBER, unproved=1),)))
     assert level is Health.DEGRADED
