@@ -90,12 +90,17 @@ async def test_lost_studies_are_named_to_users_only(three, tmp_path, capsys):
 
 @pytest.mark.expensive
 async def test_a_restricted_study_is_named_at_its_owner_unless_it_may_not_be_read(
-    three, monkeypatch
+    three, monkeypatch, tmp_path
 ):
     west = three.west
     await west.service.restrictions.restrict("Muster-7")
     assert "Muster" in (await until_listed(west, (STUDY, Risk.RESTRICTED)))[STUDY, Risk.RESTRICTED]
     assert await at_risk(three.nord) == {}
+    browser = Browser(west.service, tmp_path / "web")
+    await browser.sign_in()
+    page = (await browser.get("/mesh?view=copies")).body
+    assert b"1 study exists only here" in page
+    assert b"exist only once</a></dt><dd>1</dd>" in page
     monkeypatch.setattr(west.context.archive, "returned", lambda: frozenset({STUDY}))
     view = await west.service.at_risk.overview()
     assert (view.at_risk, view.at_risk_hidden) == ((), 1)
