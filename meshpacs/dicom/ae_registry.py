@@ -247,6 +247,8 @@ def add_ae(
             entry = replace(
                 entry, incomplete_fails=incomplete_fails, incomplete_succeeds=not incomplete_fails
             )
+        if not same:
+            _check_new_host(name)
         if local_ids is None and not same:
             entry = replace(entry, local_ids=entry.is_workstation)
         check_entry(entry, phrase("The new AE"))
@@ -267,6 +269,7 @@ def move_ae(file: Path, title: str, host: str, former: str | None = None) -> Rem
             read.
     """
     name, port = _split_port(host)
+    _check_new_host(name)
     with locked(file):
         entries = read_ae_registry(file)
         named = _named(entries, title, former)
@@ -350,6 +353,14 @@ def _split_port(host: str) -> tuple[str, int]:
     """Split `HOST:PORT`. The port is 0 if there is none; an IPv6 address needs no brackets then."""
     without_port = ":" not in host or (host.count(":") > 1 and not host.startswith("["))
     return (addresses.plain_host(host), 0) if without_port else addresses.parse_address(host)
+
+
+def _check_new_host(host: str) -> None:
+    """Refuse a mistyped IPv4 address. A file that has one still loads."""
+    if re.fullmatch(r"[0-9.,]+", host) and addresses.ip_version(host) is None:
+        raise LocalFault(
+            "{host} is not an IP address.", "Write four numbers from 0 to 255, such as 192.0.2.7."
+        ).format(host=host)
 
 
 def check_entry(entry: RemoteAe, where: str) -> None:

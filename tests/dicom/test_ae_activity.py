@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND
 from meshpacs.common.limits import MAX_KNOWN_CALLERS, MAX_RECENT_CALLERS
 from meshpacs.common.structs import replace
@@ -9,7 +10,13 @@ from meshpacs.dataset.dates import DAY_US
 from meshpacs.dicom import access_control
 from meshpacs.dicom.access_control import REPEATED, AccessControl
 from meshpacs.dicom.ae_activity import activity_of
-from meshpacs.dicom.ae_registry import RemoteAe, add_ae, move_ae
+from meshpacs.dicom.ae_registry import (
+    RemoteAe,
+    add_ae,
+    move_ae,
+    read_ae_registry,
+    write_ae_registry,
+)
 from meshpacs.dicom.protocol.pdu import AssociateRequest, UserInformation
 from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.node.incoming import recent_callers
@@ -144,6 +151,18 @@ def test_strangers_displace_neither_a_served_nor_a_refused_device(clinic, monkey
         clinic.call(f"198.51.100.{number}")
     assert clinic.activity(CT).last_contact_us
     assert len(clinic.access.recent.all()) == 1 + 5 + MAX_RECENT_CALLERS
+
+
+@pytest.mark.parametrize("host", ["192.168.7.300", "192.168.7", "192.168.7.300:104"])
+def test_a_mistyped_address_is_refused_but_a_file_that_has_one_loads(tmp_path, host):
+    file = tmp_path / "ae.toml"
+    listed = RemoteAe("CT1", "192.0.2.777")
+    write_ae_registry(file, [listed])
+    for change in (add_ae, move_ae):
+        with pytest.raises(LocalFault, match="is not an IP address"):
+            change(file, "CT1", host)
+    assert read_ae_registry(file) == (listed,)
+    assert move_ae(file, "CT1", "192.000.002.008").host == NEW
 
 
 def test_a_move_is_recorded_so_that_a_restore_does_not_admit_the_former_address(tmp_path):

@@ -442,17 +442,17 @@ async def test_a_large_data_set_is_sent_within_a_small_maximum_length(
 
 
 @pytest.mark.parametrize(
-    ("why", "status", "comment"),
+    ("why", "status", "comment", "noted"),
     [
         # The error of an instance is sent; that of the node may name files and is not.
-        ("NO_ROOM", 0xA700, NO_ROOM),
-        ("MISMATCH", 0xA900, "So it is."),
-        ("UNREADABLE", 0xC000, "So it is."),
-        ("FAILED", 0xA700, NOT_STORED),
+        ("NO_ROOM", 0xA700, NO_ROOM, "disk_full"),
+        ("MISMATCH", 0xA900, "So it is.", "image"),
+        ("UNREADABLE", 0xC000, "So it is.", "image"),
+        ("FAILED", 0xA700, NOT_STORED, "failed"),
     ],
 )
 async def test_a_refused_instance_gets_its_status_and_the_next_is_stored(
-    why: str, status: int, comment: str
+    why: str, status: int, comment: str, noted: str
 ) -> None:
     from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
 
@@ -464,6 +464,9 @@ async def test_a_refused_instance_gets_its_status_and_the_next_is_stored(
         assert (answer.status, answer.comment) == (status, comment)
         mesh.not_kept = None
         assert (await store(requestor, b"z")).status == 0
+        await echo(requestor)  # the stores are noted before the next request is served
+        (caller,) = server.dicom_server._context.access_control.recent.all()
+        assert caller.refusal == noted
 
 
 async def test_a_release_within_a_data_set_is_aborted_at_once() -> None:

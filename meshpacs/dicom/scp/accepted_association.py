@@ -116,6 +116,8 @@ class AcceptedAssociation(Mutable):
     """Services that the peer has proposed and may not use."""
     counts: Counter[str] = field(default_factory=Counter)
     """Counts of served requests, for the log."""
+    not_stored_reason: NotStoredReason = NotStoredReason.FAILED
+    """Why the last refused instance was not stored."""
     new_study: str = ""
     """The study of the last instance that was stored."""
     operation: Operation | None = None

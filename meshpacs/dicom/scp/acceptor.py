@@ -46,6 +46,7 @@ from meshpacs.dicom.scp.mpps import serve_mpps
 from meshpacs.dicom.scp.storage_commitment import serve_commitment_request, serve_event_report
 from meshpacs.dicom.scu.storage_commitment import CommitmentRequests
 from meshpacs.dicom.tls_key_store import TlsCredentials
+from meshpacs.node.incoming.recent_callers import IMAGE_REFUSALS
 from meshpacs.node.service import NodeService
 
 R = TypeVar("R", bound=messages.Request)
@@ -315,7 +316,8 @@ class _Dispatcher:
             if counts["stored"] > stored:
                 recent.note_study(association.calling_title, association.host)
             if counts["not_stored"] > not_stored:
-                recent.note_refusal(association.calling_title, association.host, "image")
+                why = IMAGE_REFUSALS[association.not_stored_reason]
+                recent.note_refusal(association.calling_title, association.host, why)
 
     async def _end_of_operation(self) -> None:
         """Wait until the last operation has ended."""

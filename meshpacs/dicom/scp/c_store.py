@@ -21,7 +21,7 @@ from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.statuses import SOP_CLASS_NOT_SUPPORTED, STORE_STATUSES, SUCCESS
 from meshpacs.dicom.scp.accepted_association import AcceptedAssociation, refusal_comment
 from meshpacs.node.incoming.receiver import InstanceReceiver
-from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored
+from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored, NotStoredReason
 
 PAUSE_S = 0.05
 """Seconds without data after which a thread returns the association to the event loop. Senders read
@@ -122,6 +122,7 @@ class _IncomingInstance:
         else:
             self._status = SOP_CLASS_NOT_SUPPORTED
             self._comment = self._reason = WRONG_CLASS
+            association.not_stored_reason = NotStoredReason.MISMATCH
 
     async def write(self, piece: DataSetFragment) -> None:
         """Write a part of the data set. After the last one the instance is durable or refused."""
@@ -163,6 +164,7 @@ class _IncomingInstance:
         self._status = STORE_STATUSES[fault.why]
         self._comment = refusal_comment(fault)
         self._reason = fault.what
+        self._association.not_stored_reason = fault.why
         if (hook := self._association.node_service.store_hook) is not None:
             hook.note_refused(self._request.sop_uid, fault)
 

@@ -12,12 +12,21 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_KNOWN_CALLERS, MAX_RECENT_CALLERS
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker
+from meshpacs.node.incoming.views import NotStoredReason
 
 SAVE_S = 60.0
 """Seconds between two writes of the callers' file. A crash loses at most that much."""
 
 GIVEN_UP_US = 3 * 24 * 3600 * SECOND
 """Time without a further attempt after which rejections no longer count; longer than a weekend."""
+
+IMAGE_REFUSALS = {
+    NotStoredReason.NO_ROOM: "disk_full",
+    NotStoredReason.FAILED: "failed",
+    NotStoredReason.MISMATCH: "image",
+    NotStoredReason.UNREADABLE: "image",
+}
+"""The value of `RecentCaller.refusal` by the reason why an instance was not stored."""
 
 
 class RecentCaller(Frozen):
@@ -48,7 +57,7 @@ class RecentCaller(Frozen):
     """When it last stored an instance."""
     refusal_us: Micros = 0
     refusal: str = ""
-    """Why it was last refused: as in `rejected`, or `service` or `image`."""
+    """Why it was last refused: as in `rejected`, or `service`, or one of `IMAGE_REFUSALS`."""
     rejections: int = 0
     """Associations that were rejected in a row."""
     rejected_since_us: Micros = 0
@@ -57,6 +66,11 @@ class RecentCaller(Frozen):
     def lacks_entry(self) -> bool:
         """Whether it was rejected because no entry applies to it."""
         return self.rejected in ("unlisted", "address")
+
+    @property
+    def are_images_refused(self) -> bool:
+        """Whether it has stored nothing since an instance was refused."""
+        return self.refusal in IMAGE_REFUSALS.values() and self.refusal_us >= self.study_us
 
     def keeps_trying(self, now_us: Micros) -> bool:
         """Whether its last association was rejected, and not long ago."""

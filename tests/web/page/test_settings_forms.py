@@ -288,6 +288,18 @@ async def test_a_refused_caller_is_offered_for_approval(browser):
     assert b"has called the AE title PACS" in (await browser.get("/setup/modality")).body
 
 
+async def test_a_caller_is_not_shown_as_fine_while_its_images_are_refused(browser):
+    add_ae(browser.home.ae_registry_file, "CT1", "192.0.2.7")
+    callers = browser.node.dicom_callers
+    callers.note("CT1", "192.0.2.7")
+    callers.note_refusal("CT1", "192.0.2.7", "disk_full")
+    callers.note("CT1", "192.0.2.7")
+    page = (await browser.get("/machines")).body
+    assert (page.count(b"image not stored: disk full"), b"Connected." in page) == (2, False)
+    callers.note_study("CT1", "192.0.2.7")
+    assert b"Connected." in (await browser.get("/machines")).body
+
+
 async def test_a_listed_title_at_another_address_is_offered_a_move(browser):
     file = browser.home.ae_registry_file
     before = add_ae(file, "WS1", "192.0.2.7:104", services=("move",), online=True)

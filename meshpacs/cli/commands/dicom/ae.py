@@ -40,7 +40,9 @@ REFUSALS = {
     "called": "wrong called AE title, from {host}",
     "other": "connection from {host}",
     "service": "service not allowed",
-    "image": "image not stored",
+    "disk_full": "image not stored: disk full",
+    "failed": "image not stored: fault of this node",
+    "image": "image not stored: it is invalid",
 }
 """How `list` shows each value of `RecentCaller.refusal`."""
 
