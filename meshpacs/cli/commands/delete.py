@@ -128,9 +128,12 @@ def _old_sentences(view: Json) -> list[str]:
     if view["waiting"]:
         key = "copying" if done else "to_copy"
         lines.append(counted(key, view["waiting"], view["waiting_bytes"]))
-    lines.append(texts["dates"].format(**view) if lines else texts["none"])
+    nothing = texts["enough" if view["was_enough_free"] else "none"]
+    lines.append(texts["dates"].format(**view) if lines else nothing)
     for reason, kept in sorted(view["kept"].items()):
         lines.append(texts[f"kept_{reason}"].format(count=kept, least=view["least"]))
+    if view["unreachable"]:
+        lines.append(texts["unreachable"].format(names=", ".join(view["unreachable"])))
     if view["lacking_bytes"]:
         lines.append(texts["lacking"].format(size=size(view["lacking_bytes"])))
     if view["oldest"]:

@@ -109,6 +109,7 @@ class OldStudies(Component):
         most = inf if selection.most is None else selection.most
         view = OldStudiesView(
             deleted=confirmed,
+            was_enough_free=wanted_bytes <= 0,
             least=context.config.config.copies_least,
             in_backup_until=str(today + timedelta(seconds=RECOVERABLE_S)),
             backup_days=RECOVERABLE_S // DAY_S,
@@ -143,7 +144,21 @@ class OldStudies(Component):
                     nursery.start_soon(work)
         if wanted_bytes < inf:
             view.lacking_bytes = max(0, round(wanted_bytes) - taken_bytes)
+        if KeptFor.COPIES in view.kept:
+            view.unreachable = self._unreachable_holders()
         return view
+
+    def _unreachable_holders(self) -> tuple[str, ...]:
+        """The names of the unreachable clinics that have copies, or could take them."""
+        context = self._context
+        allowed = context.own_allowed_holders()
+        names = (
+            context.name_of(member)
+            for member in context.other_archives()
+            if (not allowed or member in allowed)
+            and context.connections.unreachable_since(member) is not None
+        )
+        return tuple(sorted(names))
 
     def _check_selection(self, selection: AgeOrSize) -> None:
         limits = [n for n in (selection.older_than_days, selection.free_gb) if n is not None]

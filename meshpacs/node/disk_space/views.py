@@ -36,6 +36,10 @@ class OldStudiesView(Mutable, kw_only=True):
     newest: str = ""
     kept: dict[KeptFor, int] = field(default_factory=dict)
     """The number of studies that were passed over, by the first reason that was found."""
+    unreachable: tuple[str, ...] = ()
+    """If studies were kept for their copies: the allowed holders that cannot be reached."""
+    was_enough_free: bool = False
+    """Whether the space that was asked for was free before."""
     lacking_bytes: int = 0
     """How much less space than was asked for is free once the `waiting` ones are gone, too."""
     least: int

@@ -5,10 +5,12 @@ from datetime import date, timedelta
 import pytest
 import trio
 
+from meshpacs.cli.commands.delete import _old_sentences
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import replace
 from meshpacs.features.reports.store import StudyOrigin
 from meshpacs.features.reports.views import DraftView
+from meshpacs.node.core.view_json import to_json
 from meshpacs.node.disk_space.old_studies import AgeOrSize
 from tests.features.export.test_archive_export import blob, image, take_in
 from tests.node.whole_nodes import local_mesh
@@ -81,6 +83,8 @@ async def test_the_oldest_go_until_enough_is_free_and_never_more_than_was_shown(
     view = await old_studies.delete(AgeOrSize(free_gb=10))
     assert (here(nord), view.kept, view.lacking_bytes) == ([1, 3], {"copies": 1}, 0)
     assert (await old_studies.preview(AgeOrSize(free_gb=11))).lacking_bytes > 0
+    (sentence,) = _old_sentences(to_json(await old_studies.preview(AgeOrSize(free_gb=9))))
+    assert "free already" in sentence
     with pytest.raises(LocalFault, match="not clear"):
         await old_studies.delete(AgeOrSize())
 
@@ -189,6 +193,8 @@ async def test_all_stay_within_their_retention_or_with_one_usable_holder(clinics
         await trio.sleep(30)
     view = await nord.service.old_studies.delete(ALL)
     assert view.kept == {"retention" if why == "retention" else "copies": 3}
+    assert view.unreachable == (("West",) if why == "off" else ())
+    assert ("No answer from West" in " ".join(_old_sentences(to_json(view)))) == (why == "off")
     assert here(nord) == [1, 2, 3]
 
 
@@ -201,6 +207,7 @@ async def test_the_page_shows_the_disk_and_deletes_what_its_preview_has_shown(cl
     await browser.sign_in()
     assert "Other files" in (await browser.get("/settings/disk")).body.decode()
     assert "not clear" in (await browser.get("/settings/disk?days=&free=")).body.decode()
+    assert "free already" in (await browser.get("/settings/disk?free=0")).body.decode()
     page = (await browser.get("/settings/disk?days=150", accept_language="de")).body.decode()
     assert "2 Studien hier löschen" in page
     form = {"days": "150", "most": "1", "newest": "9999-01-01"}
