@@ -175,24 +175,36 @@ def sentences(view: Json) -> list[str]:
 def expired(*, erase: bool, yes: bool, home: Home) -> Output:
     """List this clinic's own studies whose retention period has ended.
 
-    The time is set under [retention] in config.toml. With --erase the command exits with 1 if some
-    studies stay, or wait for the founding clinic's approval.
+    The time is set under [retention] in config.toml. Studies that were deleted here are included.
+    Exits with 1 if the list is incomplete because their holders are off. With --erase, it does so
+    if some studies stay, or wait for the founding clinic's approval.
     """
     client = Client(home)
     yield from restore_warning(home)
     document = client.get("/v1/expired", may_take_long=True)  # the whole index is read
     if erase:
-        yield from _erase_expired(client, document["studies"], yes=yes)
+        yield from _erase_expired(client, document, yes=yes)
         return
-    yield Answer(document)
+    yield Answer(document, incomplete=document["unchecked"])
     for study in document["studies"]:
         yield f"{study['study_uid']}  kept until {study['kept_until']}"
-    if not document["studies"]:
+    if not (document["studies"] or document["unchecked"]):
         yield NONE_EXPIRED
+    yield from _unchecked_lines(document)
 
 
-def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
-    uids = list(dict.fromkeys(study["study_uid"] for study in studies))
+def _unchecked_lines(listed: Json) -> Output:
+    if listed["unchecked"]:
+        count = count_studies(len(listed["unchecked"]))
+        yield f"The list is incomplete: {count} not found, here or at a clinic that has answered."
+        if names := ", ".join(listed["unheard"]):
+            yield f"No answer from {names}. Repeat the command when they are back."
+        else:
+            yield "See `meshpacs copies` and `meshpacs restrict --list`."
+
+
+def _erase_expired(client: Client, listed: Json, *, yes: bool) -> Output:
+    uids = [study["study_uid"] for study in listed["studies"]]
     if uids and not yes:
         ask(f"Erase {count_studies(len(uids))} whose retention period has ended at all clinics?")
     done: Json = {"erased": [], "waiting": [], "left": {}, "unsupporting": [], "with_results": 0}
@@ -204,8 +216,11 @@ def _erase_expired(client: Client, studies: list[Json], *, yes: bool) -> Output:
         done["left"] |= some["left"]
         done["with_results"] += some["with_results"]
         done["unsupporting"] = sorted({*done["unsupporting"], *some["unsupporting"]})
-    yield Answer(done, incomplete=done["waiting"] or done["left"] or done["unsupporting"])
-    yield f"{count_studies(len(done['erased']))} erased." if uids else NONE_EXPIRED
+    done |= {"unchecked": listed["unchecked"], "unheard": listed["unheard"]}
+    is_open = any(done[key] for key in ("waiting", "left", "unsupporting", "unchecked"))
+    yield Answer(done, incomplete=is_open)
+    yield f"{count_studies(len(done['erased']))} erased." if uids or is_open else NONE_EXPIRED
+    yield from _unchecked_lines(listed)
     if done["waiting"]:
         yield (
             f"{len(done['waiting'])} more hidden. The founding clinic must approve their deletion: "

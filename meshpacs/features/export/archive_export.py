@@ -1,14 +1,15 @@
 """`ArchiveExport`: writes the studies that this clinic owns into a folder, for another archive.
 
-One study at a time is in memory. A study that the folder has in its present state is skipped, so
-the same export continues after an interruption, and later brings the folder up to date.
+One study at a time is in memory. One that was deleted here is fetched, written and deleted again,
+as the disk may not have room for them all. A study that the folder has in its present state is
+skipped, so the same export continues after an interruption, and later brings the folder up to date.
 """
 
 import hashlib
 import shutil
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -19,9 +20,9 @@ from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
 from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.search import START, Position
 from meshpacs.common.disk import DiskFull
-from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import NodeId
-from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.instances import InstanceEntry, study_root
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
 from meshpacs.common.tally import NotDone, Tally
@@ -34,9 +35,13 @@ from meshpacs.features.export.study_files import state_of, write_study
 from meshpacs.features.export.views import ArchiveExportView, Omission, OmissionKind
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.erasure.legal_holds import LegalHolds
+from meshpacs.node.erasure.local_deletion import LocalDeletion
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld, noted_as
+from meshpacs.node.outgoing.retrievals import Retrievals
+from meshpacs.node.ownership.absent_studies import AbsentStudies, AbsentStudy
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.restrictions.recipients import Recipients
@@ -55,9 +60,7 @@ MODALITIES = tag_of("ModalitiesInStudy")
 
 REASONS = {
     OmissionKind.LOST: "The archive has lost instances; `meshpacs status` says what to do.",
-    OmissionKind.ABSENT: (
-        "Instances were deleted here, or have not arrived yet. Use `meshpacs fetch`."
-    ),
+    OmissionKind.ABSENT: "Instances are not here. Use `meshpacs fetch`, and repeat the export.",
     OmissionKind.ERASED: "Erased at all clinics.",
     OmissionKind.INACTIVE: "Other versions of exported instances; see `meshpacs conflicts`.",
 }
@@ -102,6 +105,10 @@ class Node(Protocol):
     holds: LegalHolds
     recipients: Recipients
     exported_decisions: ExportedDecisions
+    absent_studies: AbsentStudies
+    retrievals: Retrievals
+    deletion: LocalDeletion
+    corrections: Corrections
 
     @property
     def copies(self) -> _Replication: ...
@@ -138,6 +145,8 @@ class ArchiveExport:
         self._expected = self._done = 0
         """The instances that the index counts, and those that are up to date in the folder."""
         self._not_done: list[NotDone] = []
+        self._fetched: set[str] = set()
+        """The studies that were deleted here, and are exported nevertheless."""
         self._noted: set[str] = set()
         """The studies whose faults were listed. Such a study may have lost its last image since."""
 
@@ -185,14 +194,25 @@ class ArchiveExport:
         if not self._query.keys:
             await trio.to_thread.run_sync(folder.forget_omissions)
         report_s = 0.0
+
+        async def report() -> None:
+            nonlocal report_s
+            if trio.current_time() >= report_s:
+                report_s = trio.current_time() + PROGRESS_S
+                await on_progress(self._view)
+
         unseen = set() if self._query.keys else set(await self._read(self._archive.study_uids))
-        async with aclosing(self._matches()) as matches:
+        async with aclosing(self._matches(self._query)) as matches:
             async for study_uid, records in matches:
                 unseen.discard(study_uid)
                 await self._export_study(folder, study_uid, records)
-                if trio.current_time() >= report_s:
-                    report_s = trio.current_time() + PROGRESS_S
-                    await on_progress(self._view)
+                await report()
+        returns = tuple(sorted({*DESCRIBED, *(tag for tag, _ in self._query.keys)}))
+        asked = self._node.absent_studies.at_holders(await self._deleted(), returns)
+        async with aclosing(asked) as deleted:
+            async for study in deleted:
+                await self._export_deleted(folder, study)
+                await report()
         await self._list_unseen_studies(folder, unseen)
         await self._list_absent_studies(folder)
         await self._export_reused(folder)
@@ -239,14 +259,14 @@ class ArchiveExport:
             if loss.own:
                 self._lost.setdefault(loss.study_uid, set()).add(loss.sop_uid)
 
-    async def _matches(self) -> AsyncGenerator[tuple[str, list[Record]], None]:
+    async def _matches(self, query: Query) -> AsyncGenerator[tuple[str, list[Record]], None]:
         """Each matching study here, with a record for each of its patients."""
         position: Position | None = START
         study_uid = ""
         records = list[Record]()
         while position is not None:
-            unreadable = await self._node.finder.unreadable(self._query)
-            page = await self._node.context.executor.search_page(self._query, position, unreadable)
+            unreadable = await self._node.finder.unreadable(query)
+            page = await self._node.context.executor.search_page(query, position, unreadable)
             for row in page.rows:
                 if (uid := first_text(row.record, STUDY_INSTANCE_UID)) != study_uid and records:
                     yield study_uid, records
@@ -432,6 +452,68 @@ class ArchiveExport:
 
     # ------------------------------------------------------------ what is not here
 
+    async def _deleted(self) -> list[str]:
+        """The studies that a user has deleted here. Lost and handed-over ones need a fetch."""
+        signed = await self._read(self._archive.absent_studies_from, [self._node.context.node])
+        return await self._node.absent_studies.uids(signed - self._lost.keys() - self._noted)
+
+    async def _export_deleted(self, folder: ArchiveFolder, study: AbsentStudy) -> None:
+        """Export a study from its holders. `_list_absent_studies` names it if they have none."""
+        node = self._node
+        uid = study.study_uid
+        matcher = Matcher(self._query, self._query.rules)
+        if not any(matcher.matches(row.record) for row in study.rows):
+            return
+        if await self._count_if_written(folder, study):
+            self._fetched.add(uid)
+            return
+        was_absent = await self._read(self._archive.absent_studies, [uid])  # a user may be faster
+        try:
+            await node.retrievals.fetch_whole(uid)
+        except MeshError as fault:
+            count = len(await self._read(node.ownership.our_instances, uid))
+            reason = f"It was deleted here, and could not be fetched. {fault.what}"
+            await self._note(folder, uid, [Omission(uid, OmissionKind.ABSENT, count, reason)])
+            return
+        query = replace(self._query, keys=(*self._query.keys, (STUDY_INSTANCE_UID, (uid,))))
+        async with aclosing(self._matches(query)) as matches:
+            async for _, records in matches:
+                await self._export_study(folder, uid, records)
+                self._fetched.add(uid)
+        if was_absent:
+            with suppress(MeshError):  # it must stay, for example because of a legal hold
+                await node.deletion.delete(uid, confirmed=True)
+
+    async def _count_if_written(self, folder: ArchiveFolder, study: AbsentStudy) -> bool:
+        """Count a deleted study if the folder has what its holders have, and it is uncorrected."""
+        node = self._node
+        uid = study.study_uid
+        if (earlier := await trio.to_thread.run_sync(folder.find, uid)) is None:
+            return False
+        written = earlier[1]
+        parts = await self._read(node.ownership.parts, uid)
+        entries = sorted({entry for part in parts.values() for entry in part})
+        corrections = await self._read(node.corrections.history, uid)
+        roots = {state.root for row in study.rows for state in row.studies}
+        if (
+            roots != {study_root(entries)}
+            or written.state != state_of(entries, ())
+            or corrections
+            or not await trio.to_thread.run_sync(
+                partial(folder.is_intact, *earlier, read=self._verify)
+            )
+        ):
+            return False
+        self._expected += len(entries)
+        self._done += len(written.files)
+        self._view.unchanged += 1
+        patients = {_text(row.record, DESCRIBED[0]): row.record for row in study.rows}
+        owners = set(map(node.context.name_of, parts))
+        is_restricted = uid in self._restricted
+        await self._describe(folder, uid, written, [*patients.values()], owners, is_restricted)
+        await self._note(folder, uid, [])
+        return True
+
     async def _list_unseen_studies(self, folder: ArchiveFolder, uids: Collection[str]) -> None:
         """List this clinic's studies that the index has, but that the search has not returned."""
         for uid, count in (await self._read(self._archive.instance_counts, sorted(uids))).items():
@@ -461,7 +543,9 @@ class ArchiveExport:
             if ours != {own}:  # a predecessor's studies may be known only to the holders
                 expected.update((await node.own_studies.lacking()).studies)
         known = sorted(
-            {*self._lost, *self._erased, *self._inactive, *signed, *expected} - self._noted
+            {*self._lost, *self._erased, *self._inactive, *signed, *expected}
+            - self._noted
+            - self._fetched
         )
         for uid in await self._read(partial(self._archive.absent_studies, known)):
             parts = await self._read(partial(ownership.origins, uid))

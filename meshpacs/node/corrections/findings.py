@@ -45,6 +45,11 @@ def correction_findings(view: PatientCorrectionView) -> Iterator[str]:
         names = ", ".join(study.names)
         uid = study.study_uid
         yield phrase("Only {names} can correct the study {uid}.", names=names, uid=uid)
+    yield from naming(
+        "No answer from {names}. If studies of this patient were deleted here, repeat the "
+        "correction later.",
+        view.unheard,
+    )
     if view.differing:
         yield phrase(
             "{others} another name or birth date with this Patient ID. --patient corrects all.",

@@ -11,7 +11,7 @@ import trio
 
 from meshpacs.archive.index.stored_corrections import replaces_person
 from meshpacs.archive.versions.corrected_version import PatientCorrection
-from meshpacs.common.errors import LocalFault
+from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
@@ -33,6 +33,8 @@ from meshpacs.node.corrections.views import (
 )
 from meshpacs.node.decisions.node_decisions import NodeDecisions, SentResults
 from meshpacs.node.outgoing.gate import Gate, LocalUser
+from meshpacs.node.outgoing.retrievals import Retrievals
+from meshpacs.node.ownership.absent_studies import AbsentStudies
 from meshpacs.node.patients.patients import (
     Patients,
     Search,
@@ -129,6 +131,8 @@ class PatientCorrections(Component):
     _decisions: NodeDecisions
     _practice: PracticeStore
     _gate: Gate
+    _absent: AbsentStudies
+    _retrievals: Retrievals
 
     def __post_init__(self) -> None:
         self._new_patient = NewPatient(self._context, self._patients, self._corrections.ownership)
@@ -156,8 +160,10 @@ class PatientCorrections(Component):
         Raises:
             LocalFault: there is no such study, only others can correct it, two people would be
                 shown as one, or others would get a restricted patient's study.
+            Unavailable: a study was deleted here, and cannot be fetched now.
         """
         patient_id = parse_patient_id(patient, self._patients.own_issuer) if patient else None
+        unheard = () if is_listed else await self._fetch_absent(study_uid, patient_id)
         # Only a complete patient can replace two different ones.
         one_patient = not (values is None or is_listed or values.keys() >= COMPARED_TAGS)
         found = await self._named_studies(study_uid, patient_id, part, one_patient=one_patient)
@@ -223,7 +229,28 @@ class PatientCorrections(Component):
             own_alternative=checked.own_alternative,
             kept_issuers=checked.kept_issuers,
             objections_left=left,
+            unheard=unheard,
         )
+
+    async def _fetch_absent(self, study_uid: str, patient_id: PatientId | None) -> tuple[str, ...]:
+        """Fetch the named own studies that are not here: even a dry run reads their images.
+
+        Returns the members that may have further ones, and have not answered.
+        """
+        unheard: tuple[str, ...] = ()
+        if study_uid or patient_id is None:
+            uids = await self._absent.uids([study_uid])
+        else:
+            uids, unheard = await self._absent.of_patient(patient_id)
+            query = _query(attributes.PATIENT_ID, patient_id.number)
+            if unheard and not uids and not (await self._search(query, local_only=True)).matches:
+                raise Unavailable(
+                    "No study in this archive has the Patient ID {id}.",
+                    "Try again when {names} can be reached.",
+                ).format(id=patient_id, names=", ".join(unheard))
+        for uid in uids:
+            await self._retrievals.fetch_whole(uid)
+        return unheard
 
     async def _correctable(
         self, found: Collection[Match]

@@ -110,6 +110,8 @@ class PatientCorrectionView(Frozen):
     """With `own_alternative`: the issuers that the new Patient ID keeps."""
     objections_left: tuple[PatientId, ...] = ()
     """The patients whose restriction or opt-out ends for a study that becomes another person's."""
+    unheard: tuple[str, ...] = ()
+    """Clinics that have not said whether they keep studies of the patient that are deleted here."""
 
 
 class MoveView(Frozen):

@@ -1,6 +1,7 @@
 """Retention periods of this clinic's studies: `[retention]` in config.toml."""
 
 from collections.abc import Collection, Iterator
+from contextlib import aclosing
 from datetime import date, datetime, timedelta
 
 from meshpacs.archive.index.search import START, Position
@@ -8,13 +9,14 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, tag_of
 from meshpacs.dataset.attributes import first_text as text_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.views import ExpiredView
+from meshpacs.node.erasure.views import ExpiredList, ExpiredView
+from meshpacs.node.ownership.absent_studies import AbsentStudies
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.query import Query, Row
 
 STUDY_DATE = tag_of("StudyDate")
 BIRTH_DATE = tag_of("PatientBirthDate")
+DATES = STUDY_DATE, BIRTH_DATE
 
 
 def keep_until(record: Record, years: int, birthday: int) -> date | None:
@@ -48,6 +50,10 @@ def _after(day: date, years: int) -> date:
         return day.replace(year=day.year + years, day=28) + timedelta(days=1)
 
 
+def _dates_of(study_uid: str) -> Query:
+    return Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),), returns=DATES)
+
+
 class Retained(LocalFault):
     """A study is within its retention period, or that is unknown."""
 
@@ -55,7 +61,8 @@ class Retained(LocalFault):
 class Retention:
     """Refuses to delete studies within their retention period, and lists expired ones."""
 
-    def __init__(self, context: NodeContext, ownership: Ownership) -> None:
+    def __init__(self, context: NodeContext, ownership: Ownership, absent: AbsentStudies) -> None:
+        self._absent = absent
         self._ownership = ownership
         self._context = context
 
@@ -66,7 +73,13 @@ class Retention:
             Retained: this clinic owns it, and it must still be kept.
         """
         config = self._context.config.config
-        for row in await self._retained(study_uid):
+        rows, unheard = await self._retained(study_uid)
+        if unheard and not rows:
+            raise Retained(
+                "This study is not in this archive, so its retention period is unknown.",
+                "Try again when {names} can be reached.",
+            ).format(names=", ".join(unheard))
+        for row in rows:
             until = keep_until(row.record, config.retention_years, config.retention_birthday)
             if until is None:
                 raise Retained(
@@ -92,26 +105,28 @@ class Retention:
         config = self._context.config.config
         today = self._today()
         period = config.retention_years, config.retention_birthday
+        rows, _ = await self._retained(study_uid)
         days = (
             keep_until(row.record, *period)
             or keep_until({**row.record, STUDY_DATE: (f"{today:%Y%m%d}",)}, *period)
-            for row in await self._retained(study_uid)
+            for row in rows
         )
         return max((day for day in days if day and day >= today), default=None)
 
-    async def _retained(self, study_uid: str) -> Collection[Row]:
-        """A row for each patient of a study; none if this clinic has no period for it."""
+    async def _retained(self, study_uid: str) -> tuple[Collection[Row], tuple[str, ...]]:
+        """A row for each patient of a study, and the members that have not answered.
+
+        There are no rows if this clinic has no period for it.
+        """
         if not self._context.config.config.retention_years:
-            return ()
-        keys = ((STUDY_INSTANCE_UID, (study_uid,)),)
-        query = Query(Level.STUDY, keys, returns=(STUDY_DATE, BIRTH_DATE))
+            return (), ()
         if not await self._context.executor.read(self._ownership.owns, study_uid):
-            return ()
-        rows, _ = await self._context.executor.search(query)
-        if not rows:  # it was deleted here
-            found, _ = await ask_everyone(self._context, query)
-            rows = tuple(row for some in found.values() for row in some)
-        return rows
+            return (), ()
+        rows, _ = await self._context.executor.search(_dates_of(study_uid))
+        if rows:
+            return rows, ()
+        (absent,) = [study async for study in self._absent.at_holders([study_uid], DATES)]
+        return absent.rows, absent.unheard
 
     async def kept_until(self, study_uid: str) -> str:
         """The last day of a study's retention period as YYYY-MM-DD; empty if none is known."""
@@ -126,39 +141,50 @@ class Retention:
         )
         return max((day.isoformat() for day in days if day is not None), default="")
 
-    async def expired(self, among: Collection[str] | None = None) -> tuple[ExpiredView, ...]:
-        """This clinic's studies whose retention period has ended, the oldest first.
+    async def expired(self, among: Collection[str] | None = None) -> ExpiredList:
+        """This clinic's studies whose retention period has ended, whether or not they are here.
 
         If `among` is given, only these studies are considered.
 
         Raises:
             LocalFault: no time is configured.
+            Unavailable: the mesh could not be asked.
         """
         config = self._context.config.config
         if not config.retention_years:
             raise LocalFault(
                 "No retention period is configured.", "Set years under [retention] in config.toml."
             )
-        found = await self._context.executor.read(lambda: list(self._expired(among)))
-        return tuple(sorted(found, key=lambda study: (study.kept_until, study.study_uid)))
+        found = await self._context.executor.read(lambda: set(self._expired_here(among)))
+        unchecked = []
+        unheard = set[str]()
+        uids = await self._absent.uids(among)
+        async with aclosing(self._absent.at_holders(uids, DATES)) as absent:
+            async for study in absent:
+                if not study.rows:
+                    unchecked.append(study.study_uid)
+                    unheard.update(study.unheard)
+                elif view := self._if_expired(study.study_uid, study.rows):
+                    found.add(view)
+        studies = sorted(found, key=lambda study: (study.kept_until, study.study_uid))
+        return ExpiredList(tuple(studies), tuple(unchecked), tuple(sorted(unheard)))
 
-    def _expired(self, among: Collection[str] | None) -> Iterator[ExpiredView]:
-        archive = self._context.archive
-        config = self._context.config.config
-        today = self._today()
-        old = (STUDY_DATE, (f"-{_after(today, -config.retention_years):%Y%m%d}",))
+    def _expired_here(self, among: Collection[str] | None) -> Iterator[ExpiredView]:
         if among is None:
-            rows = self._all_rows(Query(Level.STUDY, (old,)))
-        else:
-            queries = (
-                Query(Level.STUDY, (old, (STUDY_INSTANCE_UID, (uid,)))) for uid in among if uid
-            )
-            rows = (row for query in queries for row in archive.search(query).rows)
-        for row in rows:
-            until = keep_until(row.record, config.retention_years, config.retention_birthday)
-            study_uid = text_of(row.record, STUDY_INSTANCE_UID)
-            if until is not None and until < today and self._ownership.owns(study_uid):
-                yield ExpiredView(study_uid, until.isoformat())
+            last_day = _after(self._today(), -self._context.config.config.retention_years)
+            old = Query(Level.STUDY, ((STUDY_DATE, (f"-{last_day:%Y%m%d}",)),))
+            among = {text_of(row.record, STUDY_INSTANCE_UID) for row in self._all_rows(old)}
+        for uid in filter(None, among):
+            view = self._if_expired(uid, self._context.archive.search(_dates_of(uid)).rows)
+            if view and self._ownership.owns(uid):
+                yield view
+
+    def _if_expired(self, study_uid: str, rows: Collection[Row]) -> ExpiredView | None:
+        """A study's view, if the periods of all its patients have ended."""
+        config = self._context.config.config
+        period = config.retention_years, config.retention_birthday
+        until = max((keep_until(row.record, *period) or date.max for row in rows), default=date.max)
+        return ExpiredView(study_uid, until.isoformat()) if until < self._today() else None
 
     def _all_rows(self, query: Query) -> Iterator[Row]:
         after: Position | None = START

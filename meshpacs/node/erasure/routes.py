@@ -61,7 +61,7 @@ async def _remove_copies(
 
 @ROUTES.add("GET /v1/expired")
 async def _expired(deletion: LocalDeletion) -> object:
-    return {"studies": await deletion.retention.expired()}
+    return await deletion.retention.expired()
 
 
 @ROUTES.add("POST /v1/expired/erase")

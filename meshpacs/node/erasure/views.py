@@ -39,6 +39,16 @@ class ExpiredView(Frozen):
     """The last day on which it had to be kept, as YYYY-MM-DD."""
 
 
+class ExpiredList(Frozen):
+    """This clinic's studies whose retention period has ended, the oldest first."""
+
+    studies: tuple[ExpiredView, ...]
+    unchecked: tuple[str, ...] = ()
+    """Own studies that are not here, and whose dates no member has given."""
+    unheard: tuple[str, ...] = ()
+    """The members that may have them, and have not answered."""
+
+
 class ExpiredErasure(Frozen):
     """The result of erasing expired studies, by their UIDs."""
 

@@ -97,6 +97,12 @@ class Retrievals:
             following.finish = finish
             yield following
 
+    async def fetch_whole(self, study_uid: str) -> None:
+        """Like `fetch`, and wait for its end."""
+        async with self.fetch(study_uid, or_part=True) as following:
+            async for _ in following:
+                pass
+
     async def needs_fetch(self, selection: Selection) -> bool:
         """Whether a study is not here, or a member that answers has more of its selected part."""
         local = await self._local_studies.get(selection.study_uid)

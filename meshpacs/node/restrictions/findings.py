@@ -11,7 +11,7 @@ from meshpacs.node.restrictions.views import ConsentView, RestrictionView
 
 def restriction_doubts(view: RestrictionView) -> Iterator[str]:
     """Warnings that the Patient ID may not belong to exactly the patient who was meant."""
-    if view.restricted and not view.studies and not view.foreign_owners:
+    if view.restricted and not (view.studies or view.foreign_owners or view.unheard):
         yield phrase(
             "This clinic owns no study with this Patient ID. Check it, unless the patient has yet "
             "to be examined."

@@ -62,7 +62,7 @@ class RestrictionView(Frozen):
     def is_open(self) -> bool:
         """Whether a clinic may still show a study, or one stays restricted after the end."""
         showing = self.waiting or self.unsupporting or self.other_owners or self.former_owners
-        return bool(showing or self.still_restricted)
+        return bool(showing or self.unheard or self.still_restricted)
 
 
 class Consent(Frozen):

@@ -9,7 +9,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component, replace
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, first_text
-from meshpacs.mesh.signed_notes.study_notes import ERASURES, parts_of
+from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, parts_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.signed_notes.store import NoteStore
 from meshpacs.query.matching import Matcher
@@ -20,13 +20,29 @@ RECORDS = 1_000
 
 
 def still_lost(context: NodeContext, notes: NoteStore, unkept: Collection[str]) -> tuple[str, ...]:
-    """The given studies without a known holder that are neither here nor erased.
+    """The given studies without a known holder that are neither here, hidden nor erased.
 
     The check is needed because replication's records lag a few seconds behind the archive. For
     worker threads.
     """
     absent = context.archive.absent_studies(unkept) if unkept else ()
-    return tuple(uid for uid in absent if not _is_erased(notes, uid))
+    return tuple(
+        uid for uid in absent if not (_is_erased(notes, uid) or hidden_at(context, notes, uid))
+    )
+
+
+def hidden_at(context: NodeContext, store: NoteStore, study_uid: str) -> list[NodeId]:
+    """The members that keep hidden copies of a study that this clinic has restricted."""
+    notes = store.table.notes
+    return [
+        holder
+        for restriction in notes.restrictions(store.digest(study_uid))
+        if context.node in notes.line_of(restriction.note.by)
+        for holder in context.other_archives()
+        if (receipt := notes.receipt(restriction, holder))
+        and receipt.note.act == Act.HIDDEN
+        and receipt.note.number
+    ]
 
 
 def _is_erased(store: NoteStore, study_uid: str) -> bool:

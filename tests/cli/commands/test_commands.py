@@ -21,7 +21,7 @@ from meshpacs.common.problems import Health
 from meshpacs.common.structs import replace
 from meshpacs.node.core.home import select
 from meshpacs.node.core.view_json import to_json
-from meshpacs.node.erasure.views import ExpiredView
+from meshpacs.node.erasure.views import ExpiredList, ExpiredView
 from meshpacs.node.health.verdicts import Observation, judge
 from meshpacs.node.health.views import PeerState, Verdict
 from meshpacs.node.membership.views import InviteView
@@ -729,12 +729,23 @@ def test_erase_asks_in_spite_of_yes_if_a_study_has_several_patients(node: Served
 
 
 def test_expired_studies_are_erased_by_one_command(node: Served) -> None:
-    expired = AsyncMock(return_value=(ExpiredView("1.2.1", "2020-01-01"),))
+    expired = AsyncMock(return_value=ExpiredList((ExpiredView("1.2.1", "2020-01-01"),)))
     node.mesh.deletion.retention = SimpleNamespace(expired=expired)
     done = node.run("expired", "--erase", "--yes")
     assert done.return_value == 1
     for words in ("1 study erased.", "erase expired --approve", "1.2.3: It has a legal hold."):
         assert words in done.stdout, words
+
+
+def test_a_list_of_expired_studies_says_that_it_is_incomplete(node: Served) -> None:
+    expired = AsyncMock(return_value=ExpiredList((), ("1.2.1",), ("Ost",)))
+    node.mesh.deletion.retention = SimpleNamespace(expired=expired)
+    for options in ((), ("--erase", "--yes")):
+        done = node.run("expired", *options)
+        assert done.return_value == 1
+        assert "incomplete: 1 study" in done.stdout
+        assert "No answer from Ost" in done.stdout
+        assert "must still be kept" not in done.stdout
 
 
 def test_erasures_are_listed_with_what_each_clinic_has_done(node: Served) -> None:

@@ -111,7 +111,10 @@ def test_linked_ids_moved_studies_and_deleted_copies_are_named(node, fake):
         restricting_owners=("West",),
     )
     assert node.run("restrict", "4711").stdout.splitlines() == [
-        "The studies of 4711 (Roe, Jane) stay inside this clinic: 1 study in its archive.",
+        (
+            "The studies of 4711 (Roe, Jane) are restricted, but may be shown elsewhere: 1 study "
+            "in its archive."
+        ),
         "  This includes the linked Patient IDs: K88^^^HOSPITAL.",
         "  Not in this archive, and restricted wherever a copy turns up: 1.2.4.",
         (
@@ -129,6 +132,14 @@ def test_off_exits_with_1_if_another_restriction_covers_the_studies(node, fake):
     done = node.run("restrict", "4711", "--off")
     assert done.return_value == 1
     assert "Studies stay restricted under K88: `meshpacs restrict K88 --off --home " in done.stdout
+
+
+def test_a_patient_id_is_not_doubted_while_a_clinic_has_not_answered(node, fake):
+    fake.restrictions.view = replace(VIEW, studies=0, unheard=("Ost",))
+    done = node.run("restrict", "4711")
+    assert done.return_value == 1
+    assert "No answer from Ost" in done.stdout
+    assert "owns no study" not in done.stdout
 
 
 def test_doubtful_numbers_are_pointed_out(node, fake):

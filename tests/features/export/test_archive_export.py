@@ -243,8 +243,26 @@ async def test_a_study_that_was_deleted_here_is_named_without_replication(mesh, 
     await take_in(nord, image(1))
     await sued.fetch("1.2.3.1")
     await nord.service.deletion.delete("1.2.3.1", confirmed=True)
+    await sued.stop()
     assert not (await export(nord, out)).complete
     assert left_out(out) == [("1.2.3.1", "absent", "1")]
+
+
+@pytest.mark.parametrize("keys", [(), ("StudyDate=20240101",), ("StudyInstanceUID=1.2.3.1",)])
+async def test_a_study_that_was_deleted_here_is_exported_once_and_takes_no_room(mesh, out, keys):
+    nord = await mesh.founder()
+    sued = await mesh.member("Sued", nord)
+    await take_in(nord, image(1, StudyDate="20240101"), image(2, StudyDate="20230101"))
+    for uid in ("1.2.3.1", "1.2.3.2"):
+        await sued.fetch(uid)
+        await nord.service.deletion.delete(uid, confirmed=True)
+    wanted = ["1.2.3.1.1.1"] if keys else ["1.2.3.1.1.1", "1.2.3.2.1.1"]
+    for unchanged in (0, len(wanted)):
+        view = await export(nord, out, *keys)
+        assert (view.complete, view.unchanged, sorted(listed(out))) == (True, unchanged, wanted)
+        assert len(table(out, "contents.csv")) == len(wanted)
+        assert not nord.context.archive.study_uids()
+        nord.service.retrievals.fetch_whole = None  # a repetition fetches nothing
 
 
 async def test_keys_select_studies_and_never_a_second_patient(mesh, out):
@@ -322,8 +340,8 @@ async def test_a_study_that_the_search_misses_is_named(mesh, out, monkeypatch):
     nord, matches = await mesh.founder(), ArchiveExport._matches
     await take_in(nord, image(1), image(2), image(2, 2))
 
-    async def without_second(self):
-        async for each in matches(self):
+    async def without_second(self, query):
+        async for each in matches(self, query):
             if each[0] != "1.2.3.2":
                 yield each
 

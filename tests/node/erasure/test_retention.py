@@ -60,10 +60,10 @@ async def test_only_the_clinic_where_a_study_came_in_must_keep_it(tmp_path):
             await north.service.deletion.delete(UID, confirmed=True)
         with pytest.raises(LocalFault, match="must be kept until"):
             await north.service.erasures.erase(UID, "test", confirmed=True)
-        assert await north.service.deletion.retention.expired() == ()
+        assert not (await north.service.deletion.retention.expired()).studies
         await south.service.deletion.delete(UID, confirmed=True)
         config = north.context.config
         config.config = replace(config.config, retention_years=1)
-        (expired,) = await north.service.deletion.retention.expired()
+        (expired,) = (await north.service.deletion.retention.expired()).studies
         assert expired.study_uid == UID
         await north.service.deletion.delete(UID, even_if_last=True, confirmed=True)

@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.features.migration.findings import migration_findings
 from meshpacs.features.migration.views import Completeness, MigrationView, Phase
 from meshpacs.features.research.collections.findings import opt_out_findings, request_findings
@@ -49,7 +50,7 @@ MIGRATION = MigrationView(
 @pytest.mark.parametrize(
     ("findings", "view", "count"),
     [
-        (restriction_doubts, RESTRICTION, 2),
+        (restriction_doubts, replace(RESTRICTION, unheard=()), 2),
         (restriction_findings, RESTRICTION, 5),
         (plan_findings, PLAN, 9),
         (partial(erasure_findings, day="1.2."), ERASURE, 7),
