@@ -15,6 +15,7 @@ from itertools import chain
 import pytest
 
 from meshpacs.common.home_layout import FOLLOWS, HOME_FILES
+from meshpacs.node.core.config_file import load_config
 from testbed.nodes import Broken
 from tests.canary import places
 from tests.canary.clinics import PASSWORD, Clinic, two_clinics, unpack_release, wait_until
@@ -147,7 +148,7 @@ class Canary:
                 e for e in users if e["name"] == "bob" and (e["role"] != "viewer" or e["signs_as"])
             ],
             "AEs": "192.0.2.1" in (north.home / "dicom-aes.toml").read_text(),
-            "blocks": 'blocked = ["North"]' in (south.home / "config.toml").read_text(),
+            "blocks": bool(load_config(south.home / "config.toml").readers_blocked),
         }
 
     def finds(self, clinic, contents):

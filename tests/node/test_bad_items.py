@@ -174,7 +174,7 @@ class Site:
 @pytest.fixture
 async def site(tmp_path, place, monkeypatch):
     monkeypatch.setattr(service, "POLL_S", 0.02)
-    monkeypatch.setattr(service, "FREE_BYTES", 0)
+    monkeypatch.setattr(service, "CACHE_YIELDS_BYTES", 0)
     monkeypatch.setattr(client, "ATTEMPTS", 1)
     monkeypatch.setattr(disk_export, "is_on_own_disk", lambda *_: False)
     monkeypatch.setattr(work, "RETRY_S", (0.02, 0.02))

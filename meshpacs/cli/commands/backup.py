@@ -27,10 +27,10 @@ from meshpacs.cli.output import (
 )
 from meshpacs.common import quoting
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
-from meshpacs.common.problems import Problem
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
+    from meshpacs.common.problems import Problem
     from meshpacs.node.backup.backup import BackupDone
     from meshpacs.node.backup.coding import BackupKey
     from meshpacs.node.backup.folder import BackupRecord
@@ -153,7 +153,7 @@ def backup(
         yield warning(f"  {problem.mend}")
 
 
-def _why_it_does_not_count(home: Home, folder: Path, *, needs_paper: bool) -> Iterator[Problem]:
+def _why_it_does_not_count(home: Home, folder: Path, *, needs_paper: bool) -> Iterator["Problem"]:
     from meshpacs.node.backup.backup import on_archive_disk, paper_problem, same_disk_note
     from meshpacs.node.core.config_file import load_config
 

@@ -240,12 +240,11 @@ def _check_unused(home: Home, typed: "Entry", stored: "Entry | None" = None) -> 
     checked = client.post("/v1/patients/check", body, answer_s=FIND_S)
     if checked["warning"]:
         raise LocalFault(checked["warning"], "If they are right, add --anyway.")
-    known = checked.get("differing", {})  # a running node may be older than the command
-    words = labels("scheduled")
-    if name := known.get("patient_name"):
-        yield warning(words["known_name"].format(name=person_name(name)))
-    if born := known.get("birth_date"):
-        yield warning(words["known_birth_date"].format(day=iso_day(born)))
+    known = checked["differing"]
+    if name := known["patient_name"]:
+        yield warning(f"The archive has the name {person_name(name)} for this Patient ID.")
+    if born := known["birth_date"]:
+        yield warning(f"The archive has the birth date {iso_day(born)} for this Patient ID.")
 
 
 def _move_referrals(home: Home, before: "Entry", name: str) -> Output:

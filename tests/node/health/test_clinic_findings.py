@@ -140,7 +140,7 @@ async def alerts(folder, *steps):
     for step, others in enumerate(steps):
         views.return_value = view_of(*others)
         await notifier.look(step * SETTLE_S)
-    return [tuple(map(len, call.args)) for call in deliver.call_args_list]
+    return [tuple(map(len, call.args[:2])) for call in deliver.call_args_list]
 
 
 async def test_a_night_of_either_node_neither_begins_nor_ends_an_alert(tmp_path):

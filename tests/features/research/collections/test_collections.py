@@ -293,7 +293,7 @@ async def test_wrong_definitions_are_refused_with_their_cause(asked):
     for name, clinics, changes, cause in (
         ("LUNGS", ["North"], {}, "already"),
         ("../x", ["North"], {}, "name of a collection"),
-        ("new", ["West"], {}, "North, South"),
+        ("new", ["West"], {}, r"North \(.*, South \("),
         ("new", ["north"], {"until": "2001-01-01"}, "past"),
         ("new", ["North"], {"until": "2099-02-30"}, "is not a date"),
         ("new", ["North"], {"permit": " "}, "needs a query"),
