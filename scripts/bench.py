@@ -12,9 +12,9 @@
     scripts/bench --folder FOLDER   on that disk; default: the system's folder for temporary files
     scripts/bench --by-hand         measures nothing: starts the grown mesh for you to try
 
-Nodes are processes on loopback. For `wan`, `routers`, `traffic`, `open`, `web` and `dimse` they are
-in network namespaces, which needs Linux and root. docs/performance.md has the method. Exits with 1
-if a goal is missed or something could not be measured.
+Nodes are processes on loopback. For `wan`, `routers`, `traffic`, `open`, `web`, `dimse` and a part
+of `everyday` they are in network namespaces, which needs Linux and root. docs/performance.md has
+the method. Exits with 1 if a goal is missed or something could not be measured.
 """
 
 import argparse
@@ -39,6 +39,7 @@ from benchmarks import (
     deidentify,
     dicom,
     erasures,
+    everyday,
     fetch,
     first_image,
     forward,
@@ -70,6 +71,7 @@ from testbed.series import from_folder
 BENCHMARKS: dict[str, Callable[[BenchmarkContext], list[Figure]]] = {
     "startup": startup_memory.bench_startup,
     "import": import_files.bench,
+    "everyday": everyday.bench,
     "fetch": fetch.bench,
     "forward": forward.bench,
     "local-ids": local_ids.bench,
@@ -210,7 +212,7 @@ def parse_options() -> argparse.Namespace:
     )  # fmt: skip
     parser.add_argument(
         "--only", action="append", default=[], metavar="TEXT",
-        help="of open, web, dimse, forward, query, search and wan: only rows with this text",
+        help="of everyday, open, web, dimse, forward, query, search, wan: only rows with this text",
     )  # fmt: skip
     parser.add_argument("--folder", type=Path, help="make homes and files there")
     parser.add_argument(

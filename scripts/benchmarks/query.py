@@ -25,7 +25,7 @@ from benchmarks.measurement import (
     wait_settled,
 )
 from benchmarks.web_client import JSON, Server, node_server, orthanc_server
-from testbed.dicom_clients import FindClient
+from testbed.dicom_clients import Association
 from testbed.images import FAMILIES, NODE_STUDIES, SMALL_SIDE, Study, slices, stock_all
 from testbed.large_index import RARE_STUDIES, fill_index
 from testbed.nodes import NodeProcess, mesh, processor_s, single_node
@@ -228,7 +228,7 @@ def use_archives(archives: Sequence[Path], nodes: Sequence[NodeProcess]) -> None
         (node.archive / "accept").touch()  # also in the founder's home, which had another one
 
 
-def time_c_find(client: FindClient, study: Study) -> float:
+def time_c_find(client: Association, study: Study) -> float:
     """Milliseconds of a C-FIND for this study's Patient ID."""
     with Stopwatch() as watch:
         found = client.count_studies(study.patient_id)

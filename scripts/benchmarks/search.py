@@ -8,7 +8,7 @@ from benchmarks.comparison import NODE, ORTHANC, Comparison, in_turn
 from benchmarks.measurement import BenchmarkContext, Figure, at_least, wait_settled
 from benchmarks.query import fill_orthanc, time_c_find, use_archives
 from benchmarks.web_client import JSON, Server, node_server, orthanc_server
-from testbed.dicom_clients import FindClient, find_client
+from testbed.dicom_clients import Association, find_client
 from testbed.images import Study, stock_all
 from testbed.nodes import single_node
 from testbed.orthanc import tuned_orthanc
@@ -56,7 +56,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
     return figures
 
 
-def _search(row: str, server: Server, client: FindClient, wanted: Sequence[Study]) -> None:
+def _search(row: str, server: Server, client: Association, wanted: Sequence[Study]) -> None:
     if row == C_FIND:
         for study in wanted:
             time_c_find(client, study)

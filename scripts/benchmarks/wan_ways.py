@@ -228,7 +228,7 @@ def south_node(line: Line, folder: Path) -> NodeProcess:
 
 
 @contextmanager
-def _clinics(
+def linked_clinics(
     line: Line, folder: Path, *, copies: int, without: Sequence[str], one_link: bool = False
 ) -> Iterator[tuple[NodeProcess, NodeProcess]]:
     """Two linked nodes, north and south, that cannot import the modules `without`."""
@@ -268,7 +268,10 @@ def _fetches(
         south.run("delete", sample.study.uid, "--yes")
         return watch.s
 
-    with _clinics(line, folder, copies=0, without=without, one_link=one_link) as (north, south):
+    with linked_clinics(line, folder, copies=0, without=without, one_link=one_link) as (
+        north,
+        south,
+    ):
         with entered(north.name):
             north.import_files(*{sample.folder for sample in samples})
         yield send
@@ -285,7 +288,7 @@ def replication(line: Line, folder: Path, _samples: Sequence[Sample]) -> Iterato
             wait_arrived(south, sample, line.mbit)
         return watch.s
 
-    with _clinics(line, folder, copies=2, without=PIXEL_MODULES) as (north, south):
+    with linked_clinics(line, folder, copies=2, without=PIXEL_MODULES) as (north, south):
         yield send
 
 

@@ -39,9 +39,9 @@ class Server:
             Unmeasurable: a request has failed, or all answers together have too few bytes.
         """
         buffer, size = memoryview(bytearray(1024 * 1024)), 0
-        with closing(self._connect()) as connection:
+        with closing(self.connect()) as connection:
             for path in paths:
-                connection.request("GET", self.root + path, headers=self._headers(accept))
+                connection.request("GET", self.root + path, headers=self.headers(accept))
                 response = connection.getresponse()
                 if response.status not in (http.client.OK, http.client.NO_CONTENT):
                     raise Unmeasurable(f"{self.name} answers {path} with {response.status}.")
@@ -58,8 +58,8 @@ class Server:
             Unmeasurable: the request has failed.
         """
         began_s = perf_counter()
-        with closing(self._connect()) as connection:
-            connection.request("GET", self.root + path, headers=self._headers(accept))
+        with closing(self.connect()) as connection:
+            connection.request("GET", self.root + path, headers=self.headers(accept))
             response = connection.getresponse()
             if response.status not in (http.client.OK, http.client.PARTIAL_CONTENT):
                 raise Unmeasurable(f"{self.name} answers {path} with {response.status}.")
@@ -68,19 +68,21 @@ class Server:
             response.read()
         return took_s
 
-    def _headers(self, accept: str) -> dict[str, str]:
+    def headers(self, accept: str) -> dict[str, str]:
+        """The headers of a request for this media type."""
         token = {"Authorization": f"Bearer {self.token}"} if self.token else {}
         return {"Accept": accept, **token}
 
-    def _connect(self) -> http.client.HTTPConnection:
+    def connect(self) -> http.client.HTTPConnection:
+        """A new connection, which opens with its first request."""
         if self.tls:
             return http.client.HTTPSConnection(self.address, timeout=300, context=self.tls)
         return http.client.HTTPConnection(self.address, timeout=300)
 
 
-def node_server(node: NodeProcess) -> Server:
+def node_server(node: NodeProcess, role: str = "viewer") -> Server:
     """The server of a running node, with a new token."""
-    command = node.command("token", "add", "bench")
+    command = node.command("token", "add", "bench", "--role", role)
     token = subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
     running = Home(node.home).running()
     assert running is not None

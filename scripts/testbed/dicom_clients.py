@@ -1,12 +1,13 @@
-"""DICOM clients for benchmarks: a minimal one for C-FIND, and DCMTK's command line tools."""
+"""DICOM clients for benchmarks: a minimal one, and DCMTK's command line tools."""
 
 import os
 import shutil
 import socket
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from time import perf_counter
 from types import MappingProxyType
@@ -17,9 +18,10 @@ from meshpacs.dataset.uids import IMPLEMENTATION_CLASS, IMPLICIT_LITTLE, STUDY_R
 from meshpacs.dicom.protocol.identifiers import write_request_identifier
 from meshpacs.dicom.protocol.messages import (
     FindRequest,
-    FindResponse,
     MessageReader,
     ReceivedCommand,
+    Request,
+    Response,
     command_pdus,
     data_pdus,
 )
@@ -43,16 +45,18 @@ RETURNED = (PATIENT_NAME, STUDY_INSTANCE_UID, STUDY_DATE, ACCESSION, MODALITIES,
 
 ANSWER_LIMIT_S = 60.0
 
+PDV_HEADER_BYTES = 6
+
 TOOL_LIMIT_S = 600.0
 """Far above what the slowest tool takes."""
 
 
-# ---------------------------------------------------------------- C-FIND
+# ---------------------------------------------------------------- the minimal client
 
 
 @dataclass
-class FindClient:
-    """Sends one C-FIND after another on one association.
+class Association:
+    """Sends one request after another, all of one SOP class.
 
     It does as little as a client can, so that the time is the archive's. It uses meshpacs's own
     encoders for every archive.
@@ -74,9 +78,17 @@ class FindClient:
         self.message_id = self.message_id % 65_535 + 1
         request = FindRequest(has_data=True, message_id=self.message_id, sop_class=STUDY_ROOT_FIND)
         keys = ((PATIENT_ID, (patient_id,)), *((tag, ()) for tag in RETURNED))
-        data = write_request_identifier(Level.STUDY, keys, explicit=False)
-        pieces = [command_pdus(self.context, request, self.largest_pdu)]
-        pieces += [head + body for head, body in data_pdus(self.context, data, self.largest_pdu)]
+        return self.send(request, write_request_identifier(Level.STUDY, keys, explicit=False))
+
+    def send(self, request: Request, data: bytes = b"") -> int:
+        """Send a request, wait for its end, and return the number of pending responses.
+
+        Raises:
+            Broken: the response is no success.
+        """
+        pieces: list[bytes | memoryview] = [command_pdus(self.context, request, self.largest_pdu)]
+        if request.has_data:
+            pieces += chain.from_iterable(data_pdus(self.context, data, self.largest_pdu))
         self.connection.sendall(b"".join(pieces))
         rows = 0
         while True:
@@ -87,19 +99,28 @@ class FindClient:
                 if not isinstance(message, ReceivedCommand):
                     continue
                 response = message.command
-                if not isinstance(response, FindResponse):
-                    raise Broken("The response to a C-FIND is of another service.")
+                if not isinstance(response, Response):
+                    raise Broken("The archive has sent a request instead of a response.")
                 if is_pending(response.status):
                     rows += 1
                 elif response.status == SUCCESS:
                     return rows
                 else:
-                    raise Broken(f"The status of a C-FIND is {response.status:04X}.")
+                    raise Broken(f"The status of a response is {response.status:04X}.")
+
+
+def find_client(
+    port: int, called: str, calling: str = "FINDSCU"
+) -> AbstractContextManager[Association]:
+    """An association for C-FIND."""
+    return association(port, called, calling, STUDY_ROOT_FIND)
 
 
 @contextmanager
-def find_client(port: int, called: str, calling: str = "FINDSCU") -> Iterator[FindClient]:
-    """An association for C-FIND.
+def association(
+    port: int, called: str, calling: str, sop_class: str, syntax: str = IMPLICIT_LITTLE
+) -> Iterator[Association]:
+    """An association for one SOP class and transfer syntax.
 
     Raises:
         Broken: it is not accepted.
@@ -109,7 +130,7 @@ def find_client(port: int, called: str, calling: str = "FINDSCU") -> Iterator[Fi
         request = AssociateRequest(
             called,
             calling,
-            propose(((STUDY_ROOT_FIND, (IMPLICIT_LITTLE,)),)),
+            propose(((sop_class, (syntax,)),)),
             UserInformation(MAX_PDU_BYTES, IMPLEMENTATION_CLASS, IMPLEMENTATION_VERSION),
         )
         connection.sendall(encode(request))
@@ -120,8 +141,9 @@ def find_client(port: int, called: str, calling: str = "FINDSCU") -> Iterator[Fi
         if not isinstance(received[0], AssociateAccept):
             raise Broken(f"{called} does not accept the association.")
         agreement = read_acceptance(request, received[0])
-        context, *_ = agreement.of(STUDY_ROOT_FIND)
-        yield FindClient(connection, reader, MessageReader(agreement.contexts), context.id, 16_000)
+        context, *_ = agreement.of(sop_class)
+        messages, largest_pdu = MessageReader(agreement.contexts), agreement.max_length or 16_384
+        yield Association(connection, reader, messages, context.id, largest_pdu - PDV_HEADER_BYTES)
         connection.sendall(encode(ReleaseRequest()))
         connection.recv(64)
 
@@ -141,7 +163,7 @@ def receive(connection: socket.socket, reader: PduReader) -> Sequence[Pdu | PdvF
 # ---------------------------------------------------------------- DCMTK
 
 
-TOOLS = ("storescu", "getscu", "movescu", "storescp")
+TOOLS = ("storescu", "getscu", "movescu", "findscu", "storescp", "dcmcjpeg", "dcmcjpls")
 
 DEFAULT: Mapping[str, str] = MappingProxyType({})
 NODELAY: Mapping[str, str] = MappingProxyType({"TCP_NODELAY": "1"})
@@ -181,6 +203,19 @@ def get(port: int, called: str, study: str, target: Path, host: str = "127.0.0.1
           "-od", str(target), *_study_keys(study), host, str(port)]],
         NODELAY,
     )  # fmt: skip
+
+
+def find(port: int, called: str, model: str, keys: Sequence[str]) -> int:
+    """The number of matches of a C-FIND. `model` is findscu's option, such as `-S`."""
+    options = [word for key in keys for word in ("-k", key)]
+    done = subprocess.run(
+        ["findscu", *LARGE_PDUS, "-v", "--hide-responses", model, "-aec", called, *options,
+         "127.0.0.1", str(port)],
+        capture_output=True, env={**os.environ, **NODELAY}, timeout=TOOL_LIMIT_S, check=False,
+    )  # fmt: skip
+    if b"Final Find Response (Success)" not in done.stderr:
+        raise Broken(f"A C-FIND at {called} failed: {done.stderr[-300:].decode(errors='replace')}")
+    return done.stderr.count(b"(Pending")
 
 
 def move(port: int, called: str, study: str, destination: str) -> None:

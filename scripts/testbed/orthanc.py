@@ -25,8 +25,10 @@ PROGRAM = "Orthanc"
 UNPACKED = Path(__file__).resolve().parents[2] / "build" / "orthanc"
 """Where `scripts/setup --peers` puts Orthanc 1.12."""
 
+PLUGINS = UNPACKED / "usr/share/orthanc/plugins"
+
 TUNED: Mapping[str, object] = {
-    "Plugins": [str(UNPACKED / "usr/share/orthanc/plugins/libOrthancDicomWeb.so")],
+    "Plugins": [str(PLUGINS / "libOrthancDicomWeb.so")],
     "MaximumPduLength": 131_072,
     "StorageAccessOnFind": "Never",
     "HttpCompressionEnabled": False,

@@ -2,18 +2,28 @@
 
 import io
 import random
+import subprocess
+import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property, partial
 from itertools import cycle, islice
 from pathlib import Path
 
+import numpy as np
 import pydicom
 from pydicom.misc import is_dicom
-from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRLittleEndian, MRImageStorage
+from pydicom.uid import (
+    UID,
+    DeflatedExplicitVRLittleEndian,
+    DigitalMammographyXRayImageStorageForPresentation,
+    ExplicitVRLittleEndian,
+    MRImageStorage,
+    UltrasoundMultiFrameImageStorage,
+)
 
 from meshpacs.admin_client.wording import plural
-from testbed.images import Study, slices
+from testbed.images import SMALL_SIDE, Study, slices
 from testbed.nodes import NotHere
 
 GENERATED = 48
@@ -51,6 +61,10 @@ class Series:
     def image_bytes(self) -> int:
         """The mean size of a file."""
         return sum(map(len, self._templates)) // self.originals
+
+    def size(self, count: int) -> int:
+        """The bytes of all files of a study of so many images."""
+        return sum(map(len, islice(cycle(self._templates), count)))
 
     def count(self, ct_images: int) -> int:
         """This number, or a lower one if the images would have more bytes than CT images."""
@@ -103,6 +117,68 @@ def generated_mr(seed: int) -> Series:
     return Series("generated MR", partial(_mr_images, seed))
 
 
+def small_mr(seed: int) -> Series:
+    """Images of 34 kB with short headers."""
+    return Series("small MR", lambda: map(_as_mr, _phantoms(seed, 128)))
+
+
+def mammogram(seed: int, rows: int, columns: int) -> Series:
+    """One image of 12 bits with a window: noisy tissue at the left edge, and a black background."""
+
+    def read() -> Iterator[pydicom.Dataset]:
+        image = next(_phantoms(seed, SMALL_SIDE))
+        _set_class(image, DigitalMammographyXRayImageStorageForPresentation, "MG")
+        y, x = np.ogrid[-1 : 1 : rows * 1j, 0 : 1.2 : columns * 1j]
+        tissue = (3000 * np.sqrt(np.maximum(0, 1 - x * x - y * y))).astype("<u2")
+        noise = np.random.default_rng(seed).integers(64, size=tissue.shape, dtype="<u2")
+        image.set_pixel_data(tissue + noise * (tissue > 0), "MONOCHROME2", 12)
+        image.WindowCenter, image.WindowWidth = 2048, 4096
+        yield image
+
+    return Series("mammogram", read)
+
+
+def cine(seed: int, frames: int) -> Series:
+    """One ultrasound loop of 640 x 480 pixels in RGB: speckles in a sector."""
+
+    def read() -> Iterator[pydicom.Dataset]:
+        image = next(_phantoms(seed, SMALL_SIDE))
+        _set_class(image, UltrasoundMultiFrameImageStorage, "US")
+        y, x = np.ogrid[:480, -320:320]
+        sector = (abs(x) < y) & (np.hypot(x, y) < 450)
+        greys = np.random.default_rng(seed).integers(128, size=(frames, 480, 640), dtype="u1")
+        image.set_pixel_data(np.stack([greys * sector] * 3, axis=-1), "RGB", 8)
+        image.FrameTime, image.FrameIncrementPointer = 33, "FrameTime"
+        yield image
+
+    return Series("cine", read)
+
+
+def compressed(series: Series, images: int, tool: str) -> Series:
+    """The first images of an uncompressed series, after DCMTK's `dcmcjpeg` or `dcmcjpls`."""
+
+    def read() -> Iterator[pydicom.Dataset]:
+        with tempfile.TemporaryDirectory() as folder:
+            before, after = Path(folder, "before"), Path(folder, "after")
+            for image in islice(series.read(), images):
+                image.save_as(before)
+                subprocess.run([tool, before, after], check=True)
+                yield pydicom.dcmread(after)
+
+    return Series(f"{series.name}, {tool}", read)
+
+
+def _set_class(image: pydicom.Dataset, sop_class: str, modality: str) -> None:
+    image.SOPClassUID = image.file_meta.MediaStorageSOPClassUID = UID(sop_class)
+    image.Modality = modality
+    del image.KVP
+
+
+def _as_mr(image: pydicom.Dataset) -> pydicom.Dataset:
+    _set_class(image, MRImageStorage, "MR")
+    return image
+
+
 def _phantoms(seed: int, side: int) -> Iterator[pydicom.Dataset]:
     for content in slices(Study(0), GENERATED, side=side, seed=seed):
         yield pydicom.dcmread(io.BytesIO(content))
@@ -114,10 +190,7 @@ def _mr_images(seed: int) -> Iterator[pydicom.Dataset]:
         f"sequence.parameter[{line:04}] = {draw.random():.10f}\n" for line in range(2000)
     )
     constants = [draw.random() for _ in range(280)]
-    for image in _phantoms(seed, 128):
-        image.SOPClassUID = image.file_meta.MediaStorageSOPClassUID = MRImageStorage
-        image.Modality = "MR"
-        del image.KVP
+    for image in small_mr(seed).read():
         for place, value in enumerate([*constants, *(draw.random() for _ in range(20))]):
             block = image.private_block(0x0019, f"PARAMETERS {place // 256}", create=True)
             block.add_new(place % 256, "DS", f"{value:.6f}")

@@ -1,0 +1,397 @@
+"""What the users of `everyday` do, at the node and at Orthanc. Each action times only itself."""
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing
+from dataclasses import dataclass
+from functools import cached_property
+from http.client import HTTPConnection
+from io import BytesIO
+from pathlib import Path
+from queue import SimpleQueue
+from secrets import token_hex
+from threading import Lock
+from urllib.parse import urlencode
+from zipfile import ZipFile
+
+import pydicom
+from PIL import Image
+
+import meshpacs
+from benchmarks.measurement import Unmeasurable
+from benchmarks.web_client import FILES, FRAMES, JSON, Server
+from meshpacs.dataset.uids import EXPLICIT_LITTLE, VERIFICATION
+from meshpacs.dicom.protocol.messages import EchoRequest, StoreRequest
+from meshpacs.node.core.home import Home
+from meshpacs.web.users import UserRole, add_user
+from testbed import dicom_clients
+from testbed.dicom_clients import LARGE_PDUS, NODELAY, association
+from testbed.images import Study, data_set
+from testbed.nodes import NodeProcess
+
+USER, PASSWORD = "staff", "only for this benchmark"
+
+DECODED = f'multipart/related; type="application/dicom"; transfer-syntax={EXPLICIT_LITTLE}'
+FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+
+UPLOADS_AT_ONCE = 4
+"""As in the page's upload.js. Orthanc gets as many."""
+
+THUMBNAIL_SIDE = 200
+
+STATIONS = "CT1", "CT2", "MR1", "US1"
+"""Each has the same share of the worklist."""
+
+
+@dataclass(frozen=True)
+class Side:
+    """One of the two archives."""
+
+    web: Server
+    title: str
+    port: int
+    node: NodeProcess | None = None
+    """None for Orthanc."""
+
+    @cached_property
+    def session(self) -> dict[str, str]:
+        """The headers of a browser in which a member of staff has signed in to the node's page."""
+        assert self.node is not None
+        add_user(Home(self.node.home).users_file, USER, UserRole.STAFF, PASSWORD)
+        headers = {"Accept": "application/json", "Sec-Fetch-Site": "same-origin"}
+        with closing(self.web.connect()) as connection:
+            form = urlencode({"name": USER, "password": PASSWORD})
+            connection.request("POST", "/sign-in", form, headers | FORM)
+            cookie = connection.getresponse().getheader("Set-Cookie", "")
+        return headers | {"Cookie": cookie.partition(";")[0]}
+
+
+@dataclass(frozen=True)
+class Sample:
+    """A study of one series, and a folder in memory with its files."""
+
+    study: Study
+    count: int
+    folder: Path
+    least_bytes: float
+    """Of a complete retrieval. For compressed images it is of the decoded ones."""
+
+    @property
+    def files(self) -> list[Path]:
+        """Its instances."""
+        return sorted(self.folder.iterdir())
+
+    @cached_property
+    def header(self) -> pydicom.Dataset:
+        """Of the first image."""
+        return pydicom.dcmread(self.files[0], stop_before_pixels=True)
+
+
+@dataclass(frozen=True)
+class Turn:
+    """One measurement at one archive. The methods that store are checked by `check_stored`."""
+
+    side: Side
+    sample: Sample
+    timed: AbstractContextManager[object]
+    received: Path
+    """An empty folder in memory."""
+
+    # ---------------------------------------------------------------- DIMSE
+
+    def echo(self) -> None:
+        """Open an association, send a C-ECHO, and release it."""
+        side = self.side
+        with self.timed, association(side.port, side.title, "ECHOSCU", VERIFICATION) as client:
+            client.send(EchoRequest(message_id=1, sop_class=VERIFICATION))
+
+    def c_store(self) -> None:
+        """Send all images on one association."""
+        side = self.side
+        with self.timed:
+            dicom_clients.store(side.port, side.title, [self.sample.folder], NODELAY, LARGE_PDUS)
+
+    def c_store_singly(self) -> None:
+        """Open an association for each image. The start of a tool would take longer than that."""
+        side, sample = self.side, self.sample
+        sop_class, syntax = sample.header.SOPClassUID, sample.header.file_meta.TransferSyntaxUID
+        contents = [data_set(file.read_bytes()) for file in sample.files]
+        with self.timed:
+            for number, content in enumerate(contents, 1):
+                uid = sample.study.instance_uid(number)
+                request = StoreRequest(
+                    has_data=True, message_id=1, sop_class=sop_class, sop_uid=uid
+                )
+                with association(side.port, side.title, "STORESCU", sop_class, syntax) as client:
+                    client.send(request, content)
+
+    def c_get(self) -> None:
+        """Retrieve the study; getscu accepts only uncompressed images."""
+        with self.timed:
+            dicom_clients.get(self.side.port, self.side.title, self.sample.study.uid, self.received)
+        sizes = [file.stat().st_size for file in self.received.iterdir()]
+        self._expect(len(sizes), self.sample.count)
+        self._expect(sum(sizes) >= self.sample.least_bytes, expected=True)
+
+    def c_find_series(self) -> None:
+        """List the study's series."""
+        keys = "SeriesInstanceUID", "SeriesNumber", "Modality", "NumberOfSeriesRelatedInstances"
+        self._expect(self._c_find("SERIES", *keys), 1)
+
+    def c_find_instances(self) -> None:
+        """List the images of the series."""
+        series = f"SeriesInstanceUID={self.sample.study.series_uid}"
+        found = self._c_find("IMAGE", series, "SOPInstanceUID", "InstanceNumber")
+        self._expect(found, self.sample.count)
+
+    def _c_find(self, level: str, *keys: str) -> int:
+        keys = f"QueryRetrieveLevel={level}", f"StudyInstanceUID={self.sample.study.uid}", *keys
+        with self.timed:
+            return dicom_clients.find(self.side.port, self.side.title, "-S", keys)
+
+    def worklist(self, entries: int) -> None:
+        """Ask for the entries of one station."""
+        step = "ScheduledProcedureStepSequence[0]"
+        keys = (
+            "PatientName", "PatientID", "AccessionNumber", "StudyInstanceUID", f"{step}.Modality",
+            f"{step}.ScheduledStationAETitle={STATIONS[0]}",
+        )  # fmt: skip
+        with self.timed:
+            found = dicom_clients.find(self.side.port, self.side.title, "-W", keys)
+        self._expect(found, entries // len(STATIONS))
+
+    # ---------------------------------------------------------------- DICOMweb
+
+    @property
+    def _study(self) -> str:
+        return f"/studies/{self.sample.study.uid}"
+
+    @property
+    def _series(self) -> str:
+        return f"{self._study}/series/{self.sample.study.series_uid}"
+
+    @property
+    def _instance(self) -> str:
+        return f"{self._series}/instances/{self.sample.study.instance_uid(1)}"
+
+    @property
+    def _middle_frame(self) -> str:
+        return f"{self._instance}/frames/{self.sample.header.get('NumberOfFrames', 1) // 2 + 1}"
+
+    def search_study(self) -> None:
+        """Search for the study by its UID, as a viewer does first. This is not timed."""
+        found = self._get(f"/studies?StudyInstanceUID={self.sample.study.uid}", JSON)
+        self._expect(len(json.loads(found)), 1)
+
+    def check_stored(self) -> None:
+        """Count the study's images in the archive. This is not timed."""
+        self._expect(
+            len(json.loads(self._get(f"{self._series}/instances", JSON))), self.sample.count
+        )
+
+    def qido_series(self) -> None:
+        """List the study's series."""
+        self._list(f"{self._study}/series", 1)
+
+    def qido_instances(self) -> None:
+        """List the images of the series."""
+        self._list(f"{self._series}/instances", self.sample.count)
+
+    def metadata(self) -> None:
+        """Retrieve the headers of the series."""
+        self._list(f"{self._series}/metadata", self.sample.count)
+
+    def _list(self, path: str, expected: int) -> None:
+        with self.timed:
+            answer = self._get(path, JSON)
+        self._expect(len(json.loads(answer)), expected)
+
+    def wado(self, accept: str = FILES) -> None:
+        """Retrieve the study."""
+        with self.timed:
+            self.side.web.get([self._study], accept, self.sample.least_bytes)
+
+    def wado_decoded(self) -> None:
+        """Retrieve the study uncompressed."""
+        self.wado(DECODED)
+
+    def frame(self) -> None:
+        """Retrieve the pixels of one frame."""
+        path, header = self._middle_frame, self.sample.header
+        size = header.Rows * header.Columns * header.SamplesPerPixel * header.BitsAllocated // 8
+        with self.timed:
+            self.side.web.get([path], FRAMES, size)
+
+    def rendered(self) -> None:
+        """Retrieve one frame as a JPEG image of its full size."""
+        header = self.sample.header
+        self._picture(f"{self._middle_frame}/rendered", max(header.Rows, header.Columns))
+
+    def thumbnail(self) -> None:
+        """Retrieve a thumbnail, of the same size from both archives."""
+        viewport = f"viewport={THUMBNAIL_SIDE},{THUMBNAIL_SIDE}"
+        self._picture(f"{self._instance}/thumbnail?{viewport}", THUMBNAIL_SIDE)
+
+    def _picture(self, path: str, longer_side: int) -> None:
+        with self.timed:
+            answer = self._get(path, "image/jpeg")
+        self._expect(max(Image.open(BytesIO(answer)).size), longer_side)
+
+    def stow(self) -> None:
+        """Send all images in one request."""
+        self._stow([self.sample.files])
+
+    def stow_singly(self) -> None:
+        """Send a request for each image, on one connection."""
+        self._stow([[file] for file in self.sample.files])
+
+    def _stow(self, requests: list[list[Path]]) -> None:
+        web, boundary = self.side.web, token_hex(16)
+        media_type = f'multipart/related; type="application/dicom"; boundary={boundary}'
+        headers = web.headers(JSON) | {"Content-Type": media_type}
+        bodies = [_multipart(files, boundary) for files in requests]
+        with self.timed, closing(web.connect()) as connection:
+            for body in bodies:
+                _send(connection, f"{web.root}/studies", body, headers)
+
+    def _get(self, path: str, accept: str) -> bytes:
+        web = self.side.web
+        with closing(web.connect()) as connection:
+            return _send(connection, web.root + path, None, web.headers(accept))
+
+    # ---------------------------------------------------------------- each archive's own interfaces
+
+    def zip(self) -> None:
+        """Download the study as a zip file."""
+        with self.timed:
+            if self.side.node:
+                answer = self._get(self._study, "application/zip")
+            else:
+                answer = self._orthanc_study("archive")
+        self._check_zip(answer)
+
+    def export(self) -> None:
+        """Download the study with a DICOMDIR, for a patient's CD."""
+        uid = self.sample.study.uid
+        headers = self.side.session | FORM if self.side.node else {}
+        with self.timed, closing(self.side.web.connect()) as connection:
+            if self.side.node:
+                answer = _send(connection, f"/export/{uid}", f"study={uid}".encode(), headers)
+            else:
+                answer = self._orthanc_study("media")
+        self._check_zip(answer)
+
+    def _check_zip(self, content: bytes) -> None:
+        with ZipFile(BytesIO(content)) as zipped:
+            names = [name for name in zipped.namelist() if not name.endswith("DICOMDIR")]
+            images = sum(zipped.open(name).read(132).endswith(b"DICM") for name in names)
+        self._expect(images, self.sample.count)
+
+    def page_upload(self) -> None:
+        """Upload a folder in a browser."""
+        send = _page_sender(self.side.session) if self.side.node else _post_instance
+        connections = SimpleQueue[HTTPConnection]()
+
+        def send_file(file: Path) -> None:
+            connection = connections.get()
+            try:
+                send(connection, file)
+            finally:
+                connections.put(connection)
+
+        for _ in range(UPLOADS_AT_ONCE):
+            connections.put(self.side.web.connect())
+        with self.timed, ThreadPoolExecutor(UPLOADS_AT_ONCE) as pool:
+            list(pool.map(send_file, self.sample.files))
+        while not connections.empty():
+            connections.get().close()
+
+    def python_store(self) -> None:
+        """Store a folder from a script."""
+        self._store_folder(lambda node: meshpacs.connect(node.home).store(self.sample.folder))
+
+    def command_import(self) -> None:
+        """Store a folder from a terminal."""
+        self._store_folder(lambda node: node.run("import", str(self.sample.folder)))
+
+    def _store_folder(self, at_node: Callable[[NodeProcess], object]) -> None:
+        with self.timed, closing(self.side.web.connect()) as connection:
+            if self.side.node:
+                at_node(self.side.node)
+            else:
+                for file in self.sample.files:
+                    _post_instance(connection, file)
+
+    def python_fetch(self) -> None:
+        """Read the study's images as data sets of pydicom."""
+        with self.timed, closing(self.side.web.connect()) as connection:
+            if self.side.node:
+                images = list(meshpacs.connect(self.side.node.home).fetch(self.sample.study.uid))
+            else:
+                (series,) = json.loads(self._orthanc_study("series"))
+                files = (_send(connection, f"/instances/{key}/file") for key in series["Instances"])
+                images = [pydicom.dcmread(BytesIO(file)) for file in files]
+        self._expect(sum("PixelData" in image for image in images), self.sample.count)
+
+    def _orthanc_study(self, resource: str) -> bytes:
+        with closing(self.side.web.connect()) as connection:
+            found = _send(connection, "/tools/lookup", self.sample.study.uid.encode())
+            return _send(connection, f"{json.loads(found)[0]['Path']}/{resource}")
+
+    def _expect(self, found: int, expected: int) -> None:
+        if found != expected:
+            raise Unmeasurable(f"The result of {self.side.web.name} is {found}, not {expected}.")
+
+
+def _page_sender(session: Mapping[str, str]) -> Callable[[HTTPConnection, Path], None]:
+    """Sends what `sendFile` of upload.js sends. The user says at once that the patient is ours."""
+    answers: list[str] = []
+    asking = Lock()
+
+    def send(connection: HTTPConnection, file: Path) -> None:
+        while True:
+            path = f"/upload/file?answers={','.join(answers)}"
+            reply = json.loads(_send(connection, path, file.read_bytes(), session))
+            if "result" in reply:
+                return
+            with asking:
+                if not answers:
+                    answers.append(
+                        reply.get("answer") or _answer(connection, reply["ask"], session)
+                    )
+
+    return send
+
+
+def _answer(connection: HTTPConnection, question: str, session: Mapping[str, str]) -> str:
+    (patient,) = re.findall(r'name="patient" value="(.*?)"', question)
+    form = urlencode({"patient": patient, "whose": "ours"}).encode()
+    headers = {**session, **FORM, "X-Form": token_hex(16)}
+    return str(json.loads(_send(connection, "/upload/answer", form, headers))["answer"])
+
+
+def _post_instance(connection: HTTPConnection, file: Path) -> None:
+    _send(connection, "/instances", file.read_bytes())
+
+
+def _multipart(files: list[Path], boundary: str) -> bytes:
+    head = f"--{boundary}\r\nContent-Type: application/dicom\r\n\r\n".encode()
+    pieces = [piece for file in files for piece in (head, file.read_bytes(), b"\r\n")]
+    return b"".join([*pieces, f"--{boundary}--\r\n".encode()])
+
+
+def _send(
+    connection: HTTPConnection,
+    path: str,
+    body: bytes | None = None,
+    headers: Mapping[str, str] | None = None,
+) -> bytes:
+    """GET a path, or POST a body to it, and return the body of the response."""
+    connection.request("GET" if body is None else "POST", path, body, headers or {})
+    response = connection.getresponse()
+    content = response.read()
+    if response.status != 200:
+        raise Unmeasurable(f"{path} is answered with {response.status}: {content[:200]!r}")
+    return content
