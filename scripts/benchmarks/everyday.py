@@ -30,11 +30,12 @@ from benchmarks.wan_ways import linked_clinics
 from benchmarks.web_client import node_server, orthanc_server
 from testbed.dicom_clients import missing_tools
 from testbed.images import Study
+from testbed.large_images import cine, mammogram
 from testbed.line import slow_line
 from testbed.namespaces import entered
 from testbed.nodes import NodeProcess, NotHere, single_node
 from testbed.orthanc import PLUGINS, tuned_orthanc
-from testbed.series import Series, cine, compressed, mammogram, small_mr
+from testbed.series import Series, compressed, small_mr
 
 CT, MR, MAMMOGRAM, CINE, JPEG, JPEG_LS = "CT", "MR", "mammogram", "cine", "JPEG", "JPEG-LS"
 
@@ -87,7 +88,7 @@ READING_ROWS = (
     Row("QIDO-RS, a study's series", Turn.qido_series, CT, 100),
     Row("Python fetch, 100 CT", Turn.python_fetch, CT, 100, note=BY_REST),
     Row("zip, 100 CT", Turn.zip, CT, 100, note=DEFLATED),
-    Row("patient export, 100 CT", Turn.export, CT, 100, note=f"{DEFLATED}, but adds pictures"),
+    Row("patient export, 100 CT", Turn.export, CT, 100, note=f"{DEFLATED}; the node adds pictures"),
     Row("WADO-RS, 28 CT decoded from lossless JPEG", Turn.wado_decoded, JPEG, 28, goal=1.2),
     Row("WADO-RS, 28 CT decoded from JPEG-LS", Turn.wado_decoded, JPEG_LS, 28, goal=1.2),
     Row("C-GET, 28 CT decoded from JPEG-LS", Turn.c_get, JPEG_LS, 28, goal=1.2),
@@ -214,7 +215,7 @@ class _Clinic:
         while number <= rounds:
             with Stopwatch() as watch:
                 for side in in_turn(sides, number):
-                    with self._turn(row, side, sides, sample, comparison) as turn:
+                    with self._turn(row, side, sample, comparison) as turn:
                         if after_search:
                             turn.search_study()
                             sleep(AFTER_SEARCH_S)
@@ -225,13 +226,17 @@ class _Clinic:
         return self._ratio(row, sample, comparison)
 
     def store(self, row: Row, sides: Sequence[Side]) -> Figure:
-        """Store a new study in each round. A few CT images warm the programs up."""
+        """Store a new study in each round. A few CT images warm the programs up.
+
+        The other archive is stopped meanwhile, or it would still work on what it has stored.
+        """
         comparison = self._begin(row)
         for number in range(self.context.rounds + 1):
             kind, count = (row.kind, row.count) if number else (CT, QUICK_IMAGES)
             with self._new_study(kind, count) as sample:
                 for side in in_turn(sides, number):
-                    with self._turn(row, side, sides, sample, comparison) as turn:
+                    others = [other.web.pid for other in sides if other is not side]
+                    with paused(*others), self._turn(row, side, sample, comparison) as turn:
                         settle_system(round(sample.least_bytes / self._images[CT].image_bytes))
                         row.action(turn)
                         turn.check_stored()
@@ -243,12 +248,8 @@ class _Clinic:
         return Comparison(row.name, 1, "", {ORTHANC: goal})
 
     @contextmanager
-    def _turn(
-        self, row: Row, side: Side, sides: Sequence[Side], sample: Sample, comparison: Comparison
-    ) -> Iterator[Turn]:
-        """Stop the other archive meanwhile, unless other members would then miss it."""
-        others = [other.web.pid for other in sides if other is not side and row not in MESH_ROWS]
-        with self.context.temporary_folder_in_memory("received") as received, paused(*others):
+    def _turn(self, row: Row, side: Side, sample: Sample, comparison: Comparison) -> Iterator[Turn]:
+        with self.context.temporary_folder_in_memory("received") as received:
             try:
                 yield Turn(side, sample, comparison.measure(side.web.name, side.web.pid), received)
             except Unmeasurable as fault:

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
@@ -10,7 +10,6 @@ from functools import cached_property
 from http.client import HTTPConnection
 from io import BytesIO
 from pathlib import Path
-from queue import SimpleQueue
 from secrets import token_hex
 from threading import Lock
 from urllib.parse import urlencode
@@ -133,7 +132,8 @@ class Turn:
             dicom_clients.get(self.side.port, self.side.title, self.sample.study.uid, self.received)
         sizes = [file.stat().st_size for file in self.received.iterdir()]
         self._expect(len(sizes), self.sample.count)
-        self._expect(sum(sizes) >= self.sample.least_bytes, expected=True)
+        if sum(sizes) < self.sample.least_bytes:
+            raise Unmeasurable(f"{self.side.web.name} has sent only {sum(sizes)} bytes.")
 
     def c_find_series(self) -> None:
         """List the study's series."""
@@ -291,22 +291,15 @@ class Turn:
 
     def page_upload(self) -> None:
         """Upload a folder in a browser."""
-        send = _page_sender(self.side.session) if self.side.node else _post_instance
-        connections = SimpleQueue[HTTPConnection]()
+        send = _page_sender(self.side.session) if self.side.node else _post_instances
+        waiting = iter(self.sample.files)
 
-        def send_file(file: Path) -> None:
-            connection = connections.get()
-            try:
-                send(connection, file)
-            finally:
-                connections.put(connection)
+        def send_waiting(_: int) -> None:
+            with closing(self.side.web.connect()) as connection:
+                send(connection, waiting)
 
-        for _ in range(UPLOADS_AT_ONCE):
-            connections.put(self.side.web.connect())
         with self.timed, ThreadPoolExecutor(UPLOADS_AT_ONCE) as pool:
-            list(pool.map(send_file, self.sample.files))
-        while not connections.empty():
-            connections.get().close()
+            list(pool.map(send_waiting, range(UPLOADS_AT_ONCE)))
 
     def python_store(self) -> None:
         """Store a folder from a script."""
@@ -321,8 +314,7 @@ class Turn:
             if self.side.node:
                 at_node(self.side.node)
             else:
-                for file in self.sample.files:
-                    _post_instance(connection, file)
+                _post_instances(connection, iter(self.sample.files))
 
     def python_fetch(self) -> None:
         """Read the study's images as data sets of pydicom."""
@@ -345,35 +337,39 @@ class Turn:
             raise Unmeasurable(f"The result of {self.side.web.name} is {found}, not {expected}.")
 
 
-def _page_sender(session: Mapping[str, str]) -> Callable[[HTTPConnection, Path], None]:
-    """Sends what `sendFile` of upload.js sends. The user says at once that the patient is ours."""
+def _page_sender(session: Mapping[str, str]) -> Callable[[HTTPConnection, Iterator[Path]], None]:
+    """Sends the requests of upload.js. The user says at once that the patient is ours."""
     answers: list[str] = []
     asking = Lock()
 
-    def send(connection: HTTPConnection, file: Path) -> None:
-        while True:
-            path = f"/upload/file?answers={','.join(answers)}"
-            reply = json.loads(_send(connection, path, file.read_bytes(), session))
-            if "result" in reply:
-                return
-            with asking:
-                if not answers:
-                    answers.append(
-                        reply.get("answer") or _answer(connection, reply["ask"], session)
-                    )
+    def send(connection: HTTPConnection, files: Iterator[Path]) -> None:
+        for file in files:
+            while True:
+                path = f"/upload/file?answers={','.join(answers)}"
+                reply = json.loads(_send(connection, path, file.read_bytes(), session))
+                if "result" in reply:
+                    break
+                with asking:
+                    if not answers:
+                        answers.append(_answer(connection, reply, session))
 
     return send
 
 
-def _answer(connection: HTTPConnection, question: str, session: Mapping[str, str]) -> str:
-    (patient,) = re.findall(r'name="patient" value="(.*?)"', question)
+def _answer(
+    connection: HTTPConnection, reply: Mapping[str, str], session: Mapping[str, str]
+) -> str:
+    if "answer" in reply:  # the only possible one
+        return reply["answer"]
+    (patient,) = re.findall(r'name="patient" value="(.*?)"', reply["ask"])
     form = urlencode({"patient": patient, "whose": "ours"}).encode()
     headers = {**session, **FORM, "X-Form": token_hex(16)}
     return str(json.loads(_send(connection, "/upload/answer", form, headers))["answer"])
 
 
-def _post_instance(connection: HTTPConnection, file: Path) -> None:
-    _send(connection, "/instances", file.read_bytes())
+def _post_instances(connection: HTTPConnection, files: Iterator[Path]) -> None:
+    for file in files:
+        _send(connection, "/instances", file.read_bytes())
 
 
 def _multipart(files: list[Path], boundary: str) -> bytes:

@@ -10,20 +10,17 @@ from functools import cached_property, partial
 from itertools import cycle, islice
 from pathlib import Path
 
-import numpy as np
 import pydicom
 from pydicom.misc import is_dicom
 from pydicom.uid import (
     UID,
     DeflatedExplicitVRLittleEndian,
-    DigitalMammographyXRayImageStorageForPresentation,
     ExplicitVRLittleEndian,
     MRImageStorage,
-    UltrasoundMultiFrameImageStorage,
 )
 
 from meshpacs.admin_client.wording import plural
-from testbed.images import SMALL_SIDE, Study, slices
+from testbed.images import Study, slices
 from testbed.nodes import NotHere
 
 GENERATED = 48
@@ -109,49 +106,19 @@ def from_folder(folder: Path) -> Series:
 
 def generated_ct(seed: int) -> Series:
     """Images of 0.5 MB with short headers."""
-    return Series("generated CT", partial(_phantoms, seed, 512))
+    return Series("generated CT", partial(phantoms, seed, 512))
 
 
 def generated_mr(seed: int) -> Series:
     """Images of 33 kB with 300 private elements, and a protocol of 80 kB that they all repeat."""
-    return Series("generated MR", partial(_mr_images, seed))
+    return Series(
+        "generated MR", partial(_mr_images, seed, side=128, parameters=300, protocol_lines=2000)
+    )
 
 
 def small_mr(seed: int) -> Series:
-    """Images of 34 kB with short headers."""
-    return Series("small MR", lambda: map(_as_mr, _phantoms(seed, 128)))
-
-
-def mammogram(seed: int, rows: int, columns: int) -> Series:
-    """One image of 12 bits with a window: noisy tissue at the left edge, and a black background."""
-
-    def read() -> Iterator[pydicom.Dataset]:
-        image = next(_phantoms(seed, SMALL_SIDE))
-        _set_class(image, DigitalMammographyXRayImageStorageForPresentation, "MG")
-        y, x = np.ogrid[-1 : 1 : rows * 1j, 0 : 1.2 : columns * 1j]
-        tissue = (3000 * np.sqrt(np.maximum(0, 1 - x * x - y * y))).astype("<u2")
-        noise = np.random.default_rng(seed).integers(64, size=tissue.shape, dtype="<u2")
-        image.set_pixel_data(tissue + noise * (tissue > 0), "MONOCHROME2", 12)
-        image.WindowCenter, image.WindowWidth = 2048, 4096
-        yield image
-
-    return Series("mammogram", read)
-
-
-def cine(seed: int, frames: int) -> Series:
-    """One ultrasound loop of 640 x 480 pixels in RGB: speckles in a sector."""
-
-    def read() -> Iterator[pydicom.Dataset]:
-        image = next(_phantoms(seed, SMALL_SIDE))
-        _set_class(image, UltrasoundMultiFrameImageStorage, "US")
-        y, x = np.ogrid[:480, -320:320]
-        sector = (abs(x) < y) & (np.hypot(x, y) < 450)
-        greys = np.random.default_rng(seed).integers(128, size=(frames, 480, 640), dtype="u1")
-        image.set_pixel_data(np.stack([greys * sector] * 3, axis=-1), "RGB", 8)
-        image.FrameTime, image.FrameIncrementPointer = 33, "FrameTime"
-        yield image
-
-    return Series("cine", read)
+    """Images of 34 kB with 600 elements, like those of a diffusion series by Philips."""
+    return Series("small MR", partial(_mr_images, seed, side=112, parameters=600, protocol_lines=0))
 
 
 def compressed(series: Series, images: int, tool: str) -> Series:
@@ -168,29 +135,29 @@ def compressed(series: Series, images: int, tool: str) -> Series:
     return Series(f"{series.name}, {tool}", read)
 
 
-def _set_class(image: pydicom.Dataset, sop_class: str, modality: str) -> None:
+def set_class(image: pydicom.Dataset, sop_class: str, modality: str) -> None:
+    """Turn a generated CT image into one of another modality."""
     image.SOPClassUID = image.file_meta.MediaStorageSOPClassUID = UID(sop_class)
     image.Modality = modality
     del image.KVP
 
 
-def _as_mr(image: pydicom.Dataset) -> pydicom.Dataset:
-    _set_class(image, MRImageStorage, "MR")
-    return image
-
-
-def _phantoms(seed: int, side: int) -> Iterator[pydicom.Dataset]:
+def phantoms(seed: int, side: int) -> Iterator[pydicom.Dataset]:
+    """Generated CT images of this width and height."""
     for content in slices(Study(0), GENERATED, side=side, seed=seed):
         yield pydicom.dcmread(io.BytesIO(content))
 
 
-def _mr_images(seed: int) -> Iterator[pydicom.Dataset]:
+def _mr_images(
+    seed: int, *, side: int, parameters: int, protocol_lines: int
+) -> Iterator[pydicom.Dataset]:
     draw = random.Random(seed)
     protocol = "".join(
-        f"sequence.parameter[{line:04}] = {draw.random():.10f}\n" for line in range(2000)
+        f"sequence.parameter[{line:04}] = {draw.random():.10f}\n" for line in range(protocol_lines)
     )
-    constants = [draw.random() for _ in range(280)]
-    for image in small_mr(seed).read():
+    constants = [draw.random() for _ in range(parameters - 20)]
+    for image in phantoms(seed, side):
+        set_class(image, MRImageStorage, "MR")
         for place, value in enumerate([*constants, *(draw.random() for _ in range(20))]):
             block = image.private_block(0x0019, f"PARAMETERS {place // 256}", create=True)
             block.add_new(place % 256, "DS", f"{value:.6f}")
