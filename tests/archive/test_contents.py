@@ -1,5 +1,6 @@
 """Reading many instances with one query, while the archive changes."""
 
+import random
 from contextlib import closing
 from unittest.mock import Mock
 from weakref import WeakSet
@@ -10,6 +11,7 @@ from meshpacs.archive import contents
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.files import verified_chunks, verify_ahead
 from meshpacs.common.errors import Damaged, Unavailable
+from meshpacs.common.limits import LEAF_BYTES
 from tests.dataset.small_files import dataset, part10, stored_file, take
 
 DATA = {uid: dataset(uid) for uid in ("1.1", "1.2", "1.3")}
@@ -98,3 +100,36 @@ def test_retrievals_share_one_limit_and_a_cancelled_one_frees_its_part(
     assert len(early_reads) == 3
     del cancelled
     assert len(early_reads) == 1
+
+
+@pytest.fixture
+def large(archive):
+    """The file of an instance with four chunks, its data set, and a function that reads that."""
+    data = dataset("2.1", "2.2", "2.3", pixels=random.Random(1).randbytes(7 * LEAF_BYTES // 2))
+    take(archive, part10(data, sop="2.1"))
+    (entry,) = archive.study_entries("2.2")
+    path, _, content = stored_file(archive, entry.root)
+    return path, data, contents.Contents(archive).reader(content)
+
+
+@pytest.mark.parametrize("is_verified", [True, False])
+def test_any_range_is_read_and_no_chunk_is_hashed_twice(large, is_verified, monkeypatch):
+    _, data, read = large
+    monkeypatch.setattr(verified_chunks.VerifiedChunks, "has", lambda *_: is_verified)
+    monkeypatch.setattr(contents, "is_leaf", hashed := Mock(wraps=contents.is_leaf))
+    assert b"".join(read(at, 700_000) for at in range(0, len(data), 700_000)) == data
+    assert hashed.call_count == (0 if is_verified else 4)
+    for at, count in ((0, 2 * len(data)), (5, 3 * LEAF_BYTES), (LEAF_BYTES - 1, 2), (len(data), 9)):
+        assert read(at, count) == data[at : at + count]
+
+
+@pytest.mark.parametrize("count", [100, LEAF_BYTES // 2, 2 * LEAF_BYTES])
+def test_no_range_of_a_damaged_chunk_is_returned(large, count):
+    path, data, read = large
+    at = LEAF_BYTES - 10
+    assert read(0, len(data)) == data
+    stored = bytearray(path.read_bytes())
+    stored[len(stored) - len(data) + LEAF_BYTES + 5] ^= 1
+    path.write_bytes(stored)
+    with pytest.raises(Damaged):
+        read(at, count)
