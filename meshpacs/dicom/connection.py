@@ -18,7 +18,7 @@ import trio
 
 from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import SECOND, Micros
-from meshpacs.common.limits import MAX_PDU_BYTES
+from meshpacs.common.limits import LEAF_BYTES, MAX_PDU_BYTES
 from meshpacs.common.structs import Mutable
 from meshpacs.dicom.protocol import association
 from meshpacs.dicom.protocol.messages import Command, MessageReader, command_pdus, data_pdus
@@ -38,6 +38,12 @@ from meshpacs.dicom.tcp_transport import ReceiveBuffer, TcpTransport, quick_ack
 SEND_S = 60.0
 """Seconds without progress until a peer that does not read is disconnected: a workstation may write
 to a slow disk."""
+
+UNSENT_BYTES = 2 * LEAF_BYTES
+"""Bytes that the system may queue for a peer, so that a chunk is written at once.
+
+With trio's 16 KiB, the event loop wakes about ten times for each chunk.
+"""
 
 SILENCE_S = 60.0
 """Seconds that a peer may be silent within a message."""
@@ -82,6 +88,8 @@ class DicomConnection:
         """
         with contextlib.suppress(OSError):  # the peer has hung up already
             transport.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with contextlib.suppress(OSError, AttributeError):  # not every system has this limit
+            transport.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
     def agree(self, agreement: Agreement) -> None:
         """Use the result of the negotiation from now on."""
