@@ -19,7 +19,7 @@ from meshpacs.dataset.byte_stream import FileWindow, Read
 from meshpacs.dataset.dicom_json import tag_text
 from meshpacs.dataset.encoding import ITEM, SEQUENCE_END, UNDEFINED, element_header, write_element
 from meshpacs.dataset.header_scanner import PIXELS, HeaderScanner, Wanted
-from meshpacs.dataset.irregular_values import integer_in
+from meshpacs.dataset.irregular_values import integer_in, numbers_in
 from meshpacs.transcoding.element_writer import WORDS, in_byte_order, rewrite
 
 EXTENDED_TABLE = 0x7FE00001
@@ -69,6 +69,9 @@ DESCRIPTION: Wanted = {
     0x00280103: "US",  # Pixel Representation
     0x00286010: "US",  # Representative Frame Number
 }
+
+WINDOW: Wanted = {0x00281050: "DS", 0x00281051: "DS"}
+"""Window Center and Window Width."""
 
 FIRST_BYTES = {
     **dict.fromkeys(uids.JPEGS, (b"\xff\xd8",)),
@@ -123,7 +126,7 @@ class FrameIndex:
             Refused: it has no pixels, or is malformed.
         """
         scanner = _PixelScanner(FileWindow(read, size))
-        self._record = scanner.run(DESCRIPTION, transfer_syntax)
+        self._record = scanner.run({**DESCRIPTION, **WINDOW}, transfer_syntax)
         if scanner.pixels is None:
             raise Refused(Reason.MALFORMED, "The instance has no pixels.", "Retrieve it whole.")
         self._syntax = transfer_syntax
@@ -135,7 +138,8 @@ class FrameIndex:
             raise Refused(Reason.MALFORMED, f"The instance's number of frames is {self.count}.")
         self.representative = min(self._number(0x00286010, 0) or (self.count + 1) // 2, self.count)
         """The Representative Frame Number, or else that of the frame in the middle."""
-        self.pixels = self._number(0x00280010, 0) * self._number(0x00280011, 0)
+        self.rows = self._number(0x00280010, 0)
+        self.pixels = self.rows * self._number(0x00280011, 0)
         """Number of pixels of one frame."""
         self._encapsulated = self._pixels.length == UNDEFINED
         self._starts: Sequence[int] = ()
@@ -147,6 +151,11 @@ class FrameIndex:
         """About how much memory this index takes."""
 
     @property
+    def is_native(self) -> bool:
+        """Whether the frames have equal sizes, so that `frame` reads nothing."""
+        return not self._encapsulated
+
+    @property
     def is_compressed(self) -> bool:
         """Whether the frames have to be decoded."""
         return self._encapsulated and self._syntax != uids.ENCAPSULATED_UNCOMPRESSED
@@ -155,6 +164,21 @@ class FrameIndex:
     def is_video(self) -> bool:
         """Whether all frames are one stream."""
         return self._syntax in uids.VIDEOS
+
+    @property
+    def has_independent_rows(self) -> bool:
+        """Whether any row can be read and shown without the others: native greys with a window.
+
+        Without a window, black and white are the lowest and the highest value of all rows.
+        """
+        center, width = (numbers_in(map(str, self._record.get(tag, ()))) for tag in WINDOW)
+        return (
+            self.is_native
+            and self._pixels.order == "<"
+            and first_text(self._record, 0x00280004).startswith("MONOCHROME")
+            and (self._number(0x00280002, 1), self._number(0x00280100, 0)) in ((1, 8), (1, 16))
+            and bool(center and width and width[0] > 0)
+        )
 
     def _number(self, tag: int, default: int) -> int:
         values = self._record.get(tag)
@@ -304,15 +328,20 @@ class FrameIndex:
             self._kept_header = header
         return header
 
-    def excerpt(self, read: Read, numbers: Sequence[int]) -> list[bytes]:
+    def excerpt(self, read: Read, numbers: Sequence[int], rows: Sequence[int] = ()) -> list[bytes]:
         """Build a data set, in pieces, with only these frames and their display attributes.
 
-        It is in explicit little endian, unless the frames are compressed.
+        It is in explicit little endian, unless the frames are compressed. If the image
+        `has_independent_rows`, `rows` may select some of them.
 
         Raises:
             Refused: the pixels are malformed, or too large together.
         """
         frames = [self.frame(read, number) for number in numbers]
+        if rows:
+            width = frames[0].size // self.rows
+            starts = (frame.pieces[0][0] for frame in frames)
+            frames = [Frame(tuple((at + row * width, width) for row in rows)) for at in starts]
         if (size := sum(frame.size for frame in frames)) > MAX_CONVERTED_BYTES:
             raise Refused(Reason.TOO_LARGE, f"The frames have {size} bytes.")
         stored = [

@@ -71,6 +71,8 @@ class Rendering(Frozen, tag=True):
     quality: int = DEFAULT_QUALITY
     """Quality of JPEG, from 1 to 100."""
     overlays: bool = True
+    sampled_rows: int = 0
+    """How many of each frame's rows the data set has, if it does not have all."""
 
 
 class Photo(Frozen, tag=True):

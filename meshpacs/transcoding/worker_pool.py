@@ -72,6 +72,9 @@ KEEP_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(4 << 20), "MALLOC_TRIM_THRESHOLD_":
 Otherwise it would get new pages each time.
 """
 
+HUGE_PAGES = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1"}
+"""Makes glibc ask for huge pages, which saves a mammogram thousands of page faults."""
+
 
 class Transcoder:
     """Converts instances to other transfer syntaxes, for one node."""
@@ -98,12 +101,15 @@ class Transcoder:
         Raises:
             Refused: it has no pixels, or is malformed.
         """
-        key = entry.root + entry.transfer_syntax.encode()
-        if (index := self._indexes.get(key)) is None:
+        if (index := self.known_frame_index(entry)) is None:
             index = FrameIndex(read, entry.size_bytes, entry.transfer_syntax)
             if index.memory_bytes <= limits.FRAME_INDEXES_BYTES:
-                self._indexes.add(key, index, index.memory_bytes)
+                self._indexes.add(_index_key(entry), index, index.memory_bytes)
         return index
+
+    def known_frame_index(self, entry: InstanceEntry) -> FrameIndex | None:
+        """The cached result of `frame_index`, which needs no thread."""
+        return self._indexes.get(_index_key(entry))
 
     def has_failed(self, entry: InstanceEntry) -> bool:
         """Whether the pixels of this instance could not be decoded before."""
@@ -206,6 +212,10 @@ class Transcoder:
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
+
+
+def _index_key(entry: InstanceEntry) -> bytes:
+    return entry.root + entry.transfer_syntax.encode()
 
 
 class DecoderPool:
@@ -322,7 +332,7 @@ class DecoderPool:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
-                env={**os.environ, **ONE_THREAD, **KEEP_MEMORY},
+                env={**os.environ, **ONE_THREAD, **KEEP_MEMORY, **HUGE_PAGES},
             )
         except OSError as error:
             what = f"No process to decode it could be started: {error.strerror}."

@@ -1,8 +1,10 @@
 """Reads single frames of an instance in the archive, verified, as stored or decoded."""
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from itertools import pairwise
+from typing import TypeVar
 
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.errors import Reason, Refused
@@ -12,8 +14,15 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.byte_stream import Read, memory_reader
 from meshpacs.dataset.uids import DEFLATED_SYNTAXES, EXPLICIT_LITTLE
 from meshpacs.transcoding.frames import Frame, FrameIndex, Piece
-from meshpacs.transcoding.jobs import Rendering
+from meshpacs.transcoding.jobs import DESCRIPTOR_TYPE, Rendering
 from meshpacs.transcoding.worker_pool import Transcoder
+
+T = TypeVar("T")
+
+SAMPLES = 4
+"""Rows of a large image that are used for each row of a thumbnail's viewport."""
+
+GOLDEN_RATIO = (1 + 5**0.5) / 2
 
 
 class InstanceFrames(Component):
@@ -50,6 +59,8 @@ class InstanceFrames(Component):
         """
         if number == 1 and self._first is not None:
             return self._first
+        if self._index.is_native:
+            return self._index.frame(self._read, number)
         return await self._executor.read(lambda: self._index.frame(self._read, number))
 
     async def stored(self, frame: Frame, start: int, end: int) -> bytes:
@@ -67,6 +78,22 @@ class InstanceFrames(Component):
 
         is_at_hand = frame is self._first and frame.is_plain and len(frame.pieces) == 1
         return work() if is_at_hand else await self._executor.read(work)
+
+    def blocks(self, frame: Frame, start: int, end: int) -> Iterator[memoryview]:
+        """The bytes from `start` to `end` of a frame that `is_plain`. Iterate by `in_thread`.
+
+        Raises:
+            Damaged, Unavailable: it can no longer be read.
+        """
+        for at, length in _cut(frame.pieces, start, end):
+            # Each block ends with its chunk, which is then verified in place.
+            borders = range(at - at % LEAF_BYTES + LEAF_BYTES, at + length, LEAF_BYTES)
+            for first, after in pairwise((at, *borders, at + length)):
+                yield memoryview(self._read(first, after - first))
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        """Run work that reads `blocks`, and perhaps sends them; see `ArchiveExecutor.stream`."""
+        return await self._executor.stream(work)
 
     async def decoded(self, frame: Frame) -> bytes:
         """The pixels of a frame without compression, in little endian, as its metadata says.
@@ -90,10 +117,26 @@ class InstanceFrames(Component):
         index = self._index
         source = self._entry.transfer_syntax if index.is_compressed else EXPLICIT_LITTLE
         ready = self._excerpt if rendering.frames == (1,) else ()
+        rows = () if ready else _sampled_rows(index, rendering)
         return await self._transcoder.rendered(
-            replace(rendering, source=source),
-            ready or partial(index.excerpt, self._read, rendering.frames),
+            replace(rendering, source=source, sampled_rows=len(rows)),
+            ready or partial(index.excerpt, self._read, rendering.frames, rows),
         )
+
+
+def _sampled_rows(index: FrameIndex, rendering: Rendering) -> Sequence[int]:
+    """The rows that are enough for a thumbnail of a large image; empty if all are needed.
+
+    An overlay's thin line could lie between them, and a descriptor is compared with stored ones.
+    Their distances vary, or the lines of an anti-scatter grid would become broad stripes.
+    """
+    needs_all = rendering.overlays or rendering.region or rendering.media_type == DESCRIPTOR_TYPE
+    if needs_all or rendering.viewport is None:
+        return ()
+    count = SAMPLES * rendering.viewport[1]
+    if index.rows < 2 * count or not index.has_independent_rows:
+        return ()
+    return [int((at + at * GOLDEN_RATIO % 1) * index.rows / count) for at in range(count)]
 
 
 def _cut(pieces: Sequence[Piece], start: int, end: int) -> Iterator[Piece]:
@@ -133,8 +176,12 @@ async def open_frames(
             yield InstanceFrames(entry, index, read, executor, transcoder)
         return
 
+    size = entry.size_bytes
+    if size > LEAF_BYTES and (known := transcoder.known_frame_index(entry)):
+        yield InstanceFrames(entry, known, read, executor, transcoder)
+        return
+
     def work() -> InstanceFrames:
-        size = entry.size_bytes
         if size > LEAF_BYTES:
             index = transcoder.frame_index(entry, read)
             return InstanceFrames(entry, index, read, executor, transcoder)

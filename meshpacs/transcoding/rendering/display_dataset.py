@@ -5,6 +5,8 @@ small MR image, pydicom's lookups and conversions take half of the time.
 """
 
 import io
+import struct
+from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
@@ -24,6 +26,11 @@ SHORT_VRS = frozenset({"CS", "SS", "US"})
 
 SHORT_BYTES = 64
 
+PIXELS = Tag("PixelData")
+
+PIXELS_HEAD = struct.Struct("<4x2s2xL")
+"""The VR and the length in the header of Pixel Data."""
+
 
 class DisplayDataset(Dataset):
     """A pydicom data set that is quick to read.
@@ -32,11 +39,8 @@ class DisplayDataset(Dataset):
     """
 
     def __init__(self, data: bytes) -> None:
-        """`data` is in explicit little endian."""
-        elements = {
-            element.tag: element
-            for element in data_element_generator(io.BytesIO(data), False, True)
-        }
+        """`data` is in explicit little endian. Native pixels are a view of it, not a copy."""
+        elements = {element.tag: element for element in _elements(data)}
         super().__init__(elements)
         self.set_original_encoding(False, True, default_encoding)
         self._by_number = {int(tag): element for tag, element in elements.items()}
@@ -59,6 +63,21 @@ class DisplayDataset(Dataset):
     def __setitem__(self, key: Any, elem: DataElement | RawDataElement) -> None:
         super().__setitem__(key, elem)
         self._by_number[int(elem.tag)] = elem
+
+
+def _elements(data: bytes) -> Iterator[DataElement | RawDataElement]:
+    file = io.BytesIO(data)
+    yield from data_element_generator(file, False, True, _is_native_pixels)
+    if len(head := file.read(PIXELS_HEAD.size)) == PIXELS_HEAD.size:
+        vr, length = PIXELS_HEAD.unpack(head)
+        pixels = memoryview(data)[file.tell() :][:length]
+        yield DataElement(PIXELS, vr.decode(), pixels, already_converted=True)
+        file.seek(length, io.SEEK_CUR)
+        yield from data_element_generator(file, False, True)
+
+
+def _is_native_pixels(tag: int, _vr: str | None, length: int) -> bool:
+    return int(tag) == int(PIXELS) and length != encoding.UNDEFINED
 
 
 @lru_cache(maxsize=1024)

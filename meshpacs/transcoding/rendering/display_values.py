@@ -119,11 +119,18 @@ def _stored_values(frame: NDArray[Any], first_bit: int, bits: int) -> NDArray[An
     """Extract the stored values, with their sign; the bits around them may contain anything."""
     allocated = frame.dtype.itemsize * 8
     above = allocated - first_bit - bits
-    if above <= 0 and not first_bit:
+    if not first_bit and (above <= 0 or _fits(frame, bits)):
         return frame
     # Shifting a signed number to the right keeps its sign.
     stored: NDArray[Any] = (frame << max(0, above)) >> (allocated - bits)
     return stored
+
+
+def _fits(frame: NDArray[Any], bits: int) -> bool:
+    """Whether all samples are numbers of so many bits, as usual. Looking is faster than shifting."""
+    if frame.dtype.kind == "u":
+        return int(frame.max()) < 1 << bits
+    return -(1 << bits - 1) <= int(frame.min()) and int(frame.max()) < 1 << bits - 1
 
 
 def _eight_bits(samples: NDArray[Any], bits: int) -> Pixels:

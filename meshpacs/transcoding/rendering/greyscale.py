@@ -63,10 +63,13 @@ def greys(image: Dataset, number: int, stored: Values, window: Window | None) ->
     table = np.zeros(1 << 8 * unsigned.itemsize, np.uint8)
     table[used] = mapping.greys(used)  # negative indexes count from the end, as the view does
     shown = np.empty(stored.shape, np.uint8)
-    for row in range(0, len(stored), ROWS_TOGETHER):
-        rows = slice(row, row + ROWS_TOGETHER)
+    for rows in _strips(stored):
         table.take(stored[rows].view(unsigned), out=shown[rows], mode="wrap")
     return shown
+
+
+def _strips(frame: Values) -> Iterator[slice]:
+    return (slice(row, row + ROWS_TOGETHER) for row in range(0, len(frame), ROWS_TOGETHER))
 
 
 class _Mapping:
@@ -120,15 +123,25 @@ class _Mapping:
         if bits <= 8:
             first = -(1 << bits - 1) if stored.dtype.kind == "i" else 0
             shown = np.arange(first, first + (1 << bits))
+        elif "ModalityLUTSequence" in self._transformation:  # it may change the order
+            shown = self._without_padding(np.unique(stored))
         else:
-            kept = stored[~_padding(self._image, stored) & np.isfinite(stored)]
-            if "ModalityLUTSequence" in self._transformation:  # it may change the order
-                kept = np.unique(kept)
-            elif kept.size:
-                kept = np.array([kept.min(), kept.max()])
-            shown = kept if kept.size else np.zeros(1)
-        measured = self._measured(shown)
+            shown = self._without_padding(_extremes(stored))
+            if len(shown) < 2:  # only then must the padding be found
+                strips = (self._without_padding(stored[rows]) for rows in _strips(stored))
+                shown = _extremes(np.concatenate([_extremes(strip) for strip in strips]))
+        measured = self._measured(shown if shown.size else np.zeros(1))
         return float(measured.min()), float(measured.max())
+
+    def _without_padding(self, values: Values) -> Values:
+        """The values that are numbers, and belong to the image."""
+        kept: Values = values[~_padding(self._image, values) & np.isfinite(values)]
+        return kept
+
+
+def _extremes(values: Values) -> Values:
+    """The lowest and the highest value, if there is any."""
+    return np.array([values.min(), values.max()]) if values.size else values
 
 
 def _look_up(item: Dataset, values: Values) -> tuple[Values, int]:

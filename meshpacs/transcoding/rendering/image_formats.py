@@ -17,12 +17,22 @@ from meshpacs.transcoding.transfer_syntax import NOT_AS_DESCRIBED, CheckSize, co
 
 Image.preinit()  # imports the formats; later this process can open no file
 
+Size = tuple[int, int]
+"""Width and height."""
+
 SPACINGS = ("PixelSpacing", "ImagerPixelSpacing", "NominalScannedPixelSpacing")
 """Attributes with the distances between rows and columns, the best first."""
 
 WORKING_BYTES = 8
 """Memory per pixel of a frame, which is in memory as several arrays while it is rendered; the
 process may use four times this size."""
+
+REDUCING_GAP = 2
+"""Blocks of a large image's pixels are first averaged, down to so many times the picture's size.
+
+That is up to six times as fast as interpolating all, and each pixel still counts, so that thin lines
+stay visible.
+"""
 
 FRAME_MS = 100
 """Time between the frames of a GIF if the image does not say it."""
@@ -55,7 +65,10 @@ def _render(data: bytes, rendering: Rendering, check: CheckSize) -> list[bytes]:
         raise Refused(Reason.TOO_LARGE, what, "Retrieve it whole.")
     check(len(data) + WORKING_BYTES * pixels)
     image.NumberOfFrames = len(rendering.frames)
-    pictures = (_picture(image, index, rendering) for index in range(len(rendering.frames)))
+    stretch = image.Rows / (rendering.sampled_rows or image.Rows)
+    if rendering.sampled_rows:
+        image.Rows = rendering.sampled_rows
+    pictures = (_picture(image, at, rendering, stretch) for at in range(len(rendering.frames)))
     if rendering.media_type == "image/gif":
         return [_animation(list(pictures), _frame_time(image))]
     if rendering.media_type == DESCRIPTOR_TYPE:
@@ -66,13 +79,19 @@ def _render(data: bytes, rendering: Rendering, check: CheckSize) -> list[bytes]:
 # ---------------------------------------------------------------- geometry
 
 
-def _picture(image: Dataset, index: int, rendering: Rendering) -> Image.Image:
+def _picture(image: Dataset, index: int, rendering: Rendering, stretch: float) -> Image.Image:
+    """The picture of one frame, of which each row stands for `stretch` rows of the image."""
     shown = displayed_frame(image, index, rendering)
     if rendering.region is not None:
         shown = _cut(shown, rendering.region)
     picture = Image.fromarray(shown)
-    size = _size(picture, _aspect(image, rendering.frames[index]), rendering.viewport)
-    return picture if size == picture.size else picture.resize(size, Image.Resampling.BICUBIC)
+    whole = picture.width, round(picture.height * stretch)
+    size = _size(whole, _aspect(image, rendering.frames[index]), rendering.viewport)
+    if size == picture.size:
+        return picture
+    # Descriptors are compared with stored ones, so their pictures must not change.
+    gap = None if rendering.media_type == DESCRIPTOR_TYPE else REDUCING_GAP
+    return picture.resize(size, Image.Resampling.BICUBIC, reducing_gap=gap)
 
 
 def _cut(shown: Pixels, region: Region) -> Pixels:
@@ -96,9 +115,9 @@ def _aspect(image: Dataset, number: int) -> float:
     return 1.0
 
 
-def _size(picture: Image.Image, aspect: float, viewport: tuple[int, int] | None) -> tuple[int, int]:
+def _size(whole: Size, aspect: float, viewport: Size | None) -> Size:
     """Width and height of the largest picture with square pixels that fits into the viewport."""
-    width, height = float(picture.width), float(picture.height)
+    width, height = map(float, whole)
     if abs(aspect - 1) > 0.01:
         width, height = (width, height * aspect) if aspect > 1 else (width / aspect, height)
     if viewport is not None:

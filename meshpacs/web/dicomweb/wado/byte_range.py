@@ -20,6 +20,7 @@ from meshpacs.transcoding.element_writer import in_byte_order
 from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from meshpacs.web.dicomweb.http.responses import NO_STORE
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply
+from meshpacs.web.http_connection import ThreadBody
 
 _RANGE = re.compile(r"bytes\s*=\s*(\d{0,18})\s*-\s*(\d{0,18})", re.IGNORECASE)
 
@@ -30,9 +31,14 @@ class Value(Frozen):
     size: int
     read: Callable[[int, int], Awaitable[bytes]]
     """`read(start, end)` returns these bytes."""
+    body: Callable[[int, int], ThreadBody] | None = None
+    """`body(start, end)` lets one thread read and send them, which saves copies and switches."""
 
     async def send(self, reply: Reply, start: int, end: int) -> None:
         """Send these bytes of the value, without the end of the response."""
+        if self.body is not None and start < end:
+            await reply.stream(self.body(start, end))
+            return
         while start < end:
             until = min(start + LEAF_BYTES, end)
             await reply.write(await self.read(start, until))

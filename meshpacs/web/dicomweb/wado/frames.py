@@ -21,6 +21,7 @@ from meshpacs.web.dicomweb.http.responses import instance_address, not_acceptabl
 from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.byte_range import Value, memory_value, send_value
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply, missing_instances, retrieval
+from meshpacs.web.http_connection import ThreadBody
 
 OCTETS = "application/octet-stream"
 
@@ -165,9 +166,13 @@ def check_numbers(frames: InstanceFrames, numbers: Sequence[int]) -> None:
 async def frame_value(frames: InstanceFrames, number: int, *, decoded: bool) -> Value:
     """One frame, as it is sent."""
     frame = await frames.find(number)
-    if not decoded:
-        return Value(frame.size, partial(frames.stored, frame))
-    return memory_value(await frames.decoded(frame))
+    if decoded:
+        return memory_value(await frames.decoded(frame))
+
+    def body(start: int, end: int) -> ThreadBody:
+        return ThreadBody(end - start, frames.blocks(frame, start, end), frames.in_thread)
+
+    return Value(frame.size, partial(frames.stored, frame), body if frame.is_plain else None)
 
 
 def frame_content_type(syntax: str, *, decoded: bool) -> str:

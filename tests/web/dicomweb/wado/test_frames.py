@@ -11,6 +11,7 @@ from pydicom.encaps import encapsulate, generate_frames
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, SYNTAX_KEYWORDS
 from meshpacs.transcoding.transfer_syntax import installed
+from meshpacs.web import content_encoding
 from meshpacs.web.dicomweb.http.media_types import parse_accept
 from meshpacs.web.dicomweb.wado.frames import FrameFormat, choose_format, read_frame_list
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
@@ -145,3 +146,24 @@ async def test_an_image_without_pixels_has_no_frames(tmp_path):
             refused = await web.get(path, OHIF)
             assert refused.status_code == 400
             assert refused.json()["mend"]
+
+
+@pytest.mark.parametrize("coding", [None, "gzip"])
+async def test_frames_of_several_chunks_arrive_whole(tmp_path, monkeypatch, coding):
+    monkeypatch.setattr(content_encoding, "is_loopback", lambda _: False)
+    file = dcmread(get_testdata_file("CT_small.dcm"))
+    file.Rows, file.Columns, file.NumberOfFrames = 1100, 1000, 2
+    stored = [random.Random(seed).randbytes(22_000) * 100 for seed in (1, 2)]
+    stored = [frame.translate(bytes(range(16)) * 16) for frame in stored]  # so that they compress
+    file.PixelData = b"".join(stored)
+    file.save_as(tmp_path / "large.dcm")
+    uids = file.StudyInstanceUID, file.SeriesInstanceUID, file.SOPInstanceUID
+    async with local_mesh(tmp_path) as mesh:
+        node = await mesh.founder()
+        await node.take_in(tmp_path / "in", {"a": (tmp_path / "large.dcm").read_bytes()})
+        async with web_client(node.service, tmp_path) as web:
+            web.session.headers.update({"Prefer": "compressed", "Accept-Encoding": coding or ""})
+            assert await web("retrieve_instance_frames", *uids, [2, 1]) == stored[::-1]
+            path = "/studies/{}/series/{}/instances/{}/frames/2".format(*uids)
+            alone = await web.get(path, "application/octet-stream")
+    assert (alone.content, alone.headers.get("content-encoding")) == (stored[1], coding)
