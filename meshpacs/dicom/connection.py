@@ -42,7 +42,7 @@ to a slow disk."""
 UNSENT_BYTES = 2 * LEAF_BYTES
 """Bytes that the system may queue for a peer, so that a chunk is written at once.
 
-With trio's 16 KiB, the event loop wakes about ten times for each chunk.
+With trio's 16 KiB, the event loop wakes many times for each chunk.
 """
 
 SILENCE_S = 60.0

@@ -17,7 +17,6 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshpacs.common.addresses import is_loopback
-from meshpacs.web.http_connection import THREAD_BODY
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -81,8 +80,8 @@ async def _respond(response: ASGIApp, scope: Scope, receive: Receive, send: Send
             start = None
         await send(message)
 
-    if coding:  # what a thread sends would bypass the encoder
-        scope.get("extensions", {}).pop(THREAD_BODY, None)
+    if coding:  # a body that is sent by an extension, as from a thread, would bypass the encoder
+        scope = {**scope, "extensions": {}}
     await response(scope, receive, send_encoded if coding else send)
 
 

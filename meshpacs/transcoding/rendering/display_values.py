@@ -127,7 +127,7 @@ def _stored_values(frame: NDArray[Any], first_bit: int, bits: int) -> NDArray[An
 
 
 def _fits(frame: NDArray[Any], bits: int) -> bool:
-    """Whether all samples are numbers of so many bits, as usual. Looking is faster than shifting."""
+    """Whether all samples are numbers of so many bits, which is usual and saves shifting."""
     if frame.dtype.kind == "u":
         return int(frame.max()) < 1 << bits
     return -(1 << bits - 1) <= int(frame.min()) and int(frame.max()) < 1 << bits - 1

@@ -30,8 +30,8 @@ process may use four times this size."""
 REDUCING_GAP = 2
 """Blocks of a large image's pixels are first averaged, down to so many times the picture's size.
 
-That is up to six times as fast as interpolating all, and each pixel still counts, so that thin lines
-stay visible.
+That is up to six times as fast as interpolating all, and each pixel still counts, so that thin
+lines stay visible.
 """
 
 FRAME_MS = 100
