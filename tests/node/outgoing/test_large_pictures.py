@@ -109,3 +109,11 @@ def test_a_descriptor_is_that_of_all_pixels_as_in_stored_ones():
     whole = Image.open(io.BytesIO(rendered(image, WHOLE)[0]))
     expected = image_formats.describe(whole.resize((37, 50), Image.Resampling.BICUBIC))
     assert rendered(image, replace(THUMBNAIL, media_type=DESCRIPTOR_TYPE))[0] == expected
+
+
+def test_rows_of_eight_bits_are_sampled_too():
+    image = large_image(slope(), WindowCenter=100, WindowWidth=200)
+    image.update({"BitsAllocated": 8, "BitsStored": 8, "HighBit": 7})
+    image.PixelData = (slope() // 16).astype("u1").tobytes()
+    assert rendered(image, THUMBNAIL)[1] < 0.3
+    assert difference(image, THUMBNAIL) <= 2
