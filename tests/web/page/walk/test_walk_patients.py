@@ -236,6 +236,7 @@ def test_a_version_is_chosen(clinics, page, store, button):
 )
 def test_a_doubt_is_settled(page, store, route, button):
     study = store(like=store(PatientName="Muster^Anna"), PatientName="Muster^Ida")
+    reload_until(page, "/todo", row_of(study))
     decide(page, route, form("/todo", button, within=row_of(study)), asks=button != "Same patient")
     expect(page.locator(row_of(study))).to_have_count(0)
 
