@@ -5,11 +5,13 @@ packets, such as a telephone's, then wait for up to seconds. But the queue shows
 delay above the usual one. So the speed rises while that delay is small, and falls while it is not.
 This is the idea of LEDBAT (RFC 6817), by which BitTorrent and Windows' updates yield.
 
-It differs from LEDBAT in three ways:
+It differs from LEDBAT in four ways:
 
 - It controls one speed for all links, not a TCP window for each, so it works on any system.
 - It starts like TCP's slow start, and leaves that at the first sign of a queue (HyStart, Ha and
   Rhee 2011). So a fast connection is used within a second.
+- When a queue has gone, it returns to the speed that left none before. A streamed video fills the
+  queue every few seconds, and climbing back would take longer than its pauses.
 - It never starves. A delay that stays although copies have nearly stopped has another cause: a
   competing upload, a longer route, noise, or a busy neighbour. It is tolerated for a while.
 """
@@ -35,8 +37,14 @@ FLOOR_BYTES_S = 16 * KIB
 START_BYTES_S = 128 * KIB
 """The first speed of an upload. From twice as much, 1 Mbit/s was blocked for 7 s (measured)."""
 
-START_TARGET_S = 0.02
-"""Queueing delay that ends the start."""
+EMPTY_S = 0.02
+"""Delay up to which the queue counts as empty. A higher one ends the start."""
+
+SUDDEN_S = 0.12
+"""A queue that is this long when it is found is another program's: copies speed up too slowly."""
+
+RETURN_SHARE = 0.85
+"""The part of their former speed to which copies return after a queue that may be their own."""
 
 START_GROWTH = 1.5
 FAST_GROWTH = 1.12
@@ -96,6 +104,10 @@ class DelayControl:
         self._carried: deque[tuple[float, float]] = deque(maxlen=RATE_SAMPLES)
         """The time and `carried_bytes` of the last samples."""
         self._samples_at_floor = 0
+        self._harmless_bytes_s = 0.0
+        """The highest speed that copies have reached with an empty queue, since the last queue."""
+        self._return_bytes_s: float | None = None
+        """The speed for the time after the present queue; None if there is no queue."""
 
     def resume(self, now_s: float, carried_bytes: float) -> None:
         """Begin to measure, first or after a pause, which must not count as a low speed."""
@@ -105,6 +117,9 @@ class DelayControl:
 
     def adjust(self, sample: Sample) -> None:
         """Follow one more measurement."""
+        is_empty = sample.delay_s - self.tolerated_s < EMPTY_S
+        if is_empty and self._return_bytes_s is None:
+            self._note_harmless_speed(sample)
         self._record(sample)
         queue_s = min(self._delays) - self.tolerated_s
         # A queue in a direction that carries only requests is not theirs.
@@ -117,10 +132,19 @@ class DelayControl:
             self._lower(queue_s)
         elif sample.has_waited and sample.delay_s - self.tolerated_s < TARGET_S:
             self._raise()
+        if is_empty and self._return_bytes_s is not None:
+            self._return_to(self._return_bytes_s)
         is_at_floor = self.bytes_s < 3 * FLOOR_BYTES_S
         self._samples_at_floor = self._samples_at_floor + 1 if is_at_floor else 0
         if is_queued and self._samples_at_floor > FOREIGN_SAMPLES:
             self._tolerate(sample.at_s)
+
+    def _note_harmless_speed(self, sample: Sample) -> None:
+        # Not `used_bytes_s`, whose samples reach back beyond a short pause between two bursts.
+        since_s, before_bytes = self._carried[-1]
+        if sample.at_s > since_s:
+            reached = (sample.carried_bytes - before_bytes) / (sample.at_s - since_s)
+            self._harmless_bytes_s = max(self._harmless_bytes_s, min(reached, self.bytes_s))
 
     def _record(self, sample: Sample) -> None:
         self._delays.append(sample.delay_s)
@@ -132,14 +156,20 @@ class DelayControl:
             self.tolerated_s = 0.0
 
     def _start(self, sample: Sample) -> None:
-        if sample.delay_s > START_TARGET_S:
+        if sample.delay_s > EMPTY_S:
             # This queue began two steps ago, and only a speed below that one drains it.
             self.bytes_s /= START_GROWTH**3
             self.is_starting = False
+            self._harmless_bytes_s = 0.0
         elif sample.has_waited:
             self.bytes_s *= START_GROWTH
 
     def _lower(self, queue_s: float) -> None:
+        if self._return_bytes_s is None:
+            share = 1.0 if queue_s > SUDDEN_S else RETURN_SHARE
+            self._return_bytes_s = share * self._harmless_bytes_s
+            # It must be reached anew, so a bandwidth that has fallen is exceeded only once more.
+            self._harmless_bytes_s = 0.0
         # Cutting a speed that is far above the one in use would change nothing.
         speed = min(self.bytes_s, NEAR_RATIO * self.used_bytes_s)
         if not self._samples_at_floor:
@@ -151,6 +181,11 @@ class DelayControl:
         capacity = self.capacity_bytes_s
         is_near = capacity / NEAR_RATIO < self.bytes_s < capacity * NEAR_RATIO
         self.bytes_s *= SLOW_GROWTH if is_near else FAST_GROWTH
+
+    def _return_to(self, bytes_s: float) -> None:
+        self._return_bytes_s = None
+        self.bytes_s = max(self.bytes_s, bytes_s)
+        self.capacity_bytes_s = max(self.capacity_bytes_s, bytes_s)
 
     def _tolerate(self, now_s: float) -> None:
         self.tolerated_s = TOLERATED_MARGIN * max(self._delays)

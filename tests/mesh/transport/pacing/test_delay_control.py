@@ -3,7 +3,7 @@
 import math
 from collections import deque
 from random import Random
-from statistics import median, quantiles
+from statistics import fmean, median, quantiles
 
 import pytest
 
@@ -126,6 +126,27 @@ def test_copies_keep_a_share_beside_an_endless_upload_and_yield_again_after_it(s
     assert model.run(100)[1] >= 0.12
     model.has_competitor = False
     model.run(55)
+    assert_yields(model)
+
+
+@seeds
+@pytest.mark.parametrize(
+    ("burst_s", "pause_s", "least_share"),
+    [(2, 3, 0.6), (5, 5, 0.6), (1, 3, 0.6), (0.5, 1.5, 0.5), (1, 1, 0.3)],
+)
+def test_copies_use_the_pauses_between_bursts_and_yield_after_them(
+    seed, burst_s, pause_s, least_share
+):
+    model = Model(seed, 8)
+    model.buffer_s = 0.3
+    model.run(20)
+    shares = []
+    for _ in range(15):
+        model.has_competitor = True
+        model.run(burst_s)
+        model.has_competitor = False
+        shares.append(model.run(pause_s)[1])
+    assert fmean(shares[5:]) >= least_share
     assert_yields(model)
 
 
