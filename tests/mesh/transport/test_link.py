@@ -2,6 +2,7 @@
 
 import math
 import struct
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
@@ -384,10 +385,46 @@ async def test_a_limited_copy_has_a_receive_buffer_for_a_tenth_of_a_second() -> 
         await ends[1].receive()
         sizes.append(right.getsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_RCVBUF))
         del speeds[0]
-    assert sizes[0] in {50_000, 100_000}, "Linux doubles it"
+    assert 50_000 <= sizes[0] <= 110_000, "Linux adds room for its own data"
     assert sizes[1] < sizes[0] < sizes[2]
     for end in ends:
         await end.aclose()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+async def test_the_window_of_a_copy_opens_after_a_limit_even_if_rmem_max_is_small(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    left, right = await socket_pair("tcp")
+    set_option = type(right.socket).setsockopt
+
+    def within_rmem_max(socket, level, option, value):
+        is_buffer = (level, option) == (trio.socket.SOL_SOCKET, trio.socket.SO_RCVBUF)
+        set_option(socket, level, option, min(value, 212_992) if is_buffer else value)
+
+    monkeypatch.setattr(type(right.socket), "setsockopt", within_rmem_max)
+    sender, receiver = (
+        EncryptedStream(stream, Cipher(bytes(32)), Cipher(bytes(32)), limit_bytes=1000)
+        for stream in (left, right)
+    )
+    pacer = CopyPacer()
+    receiver.optimise_for_bulk()
+    receiver.pace(LinkPacer(pacer, ANNA))
+
+    async def window_bytes() -> int:
+        await sender.send([(b"one",)])
+        await receiver.receive()
+        return min(
+            right.getsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_RCVBUF),
+            right.getsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_WINDOW_CLAMP),
+        )
+
+    for _ in range(2):
+        with pacer.slowed():
+            assert await window_bytes() <= 64 * limits.KIB
+        assert await window_bytes() >= limits.MIB
+    await sender.aclose()
+    await receiver.aclose()
 
 
 async def socket_pair(family: str) -> tuple[trio.SocketStream, trio.SocketStream]:
