@@ -14,7 +14,7 @@ from pathlib import Path
 
 from meshpacs.common.disk import replace_file
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.limits import MAX_TABLE_BYTES
+from meshpacs.common.limits import MAX_TABLE_BYTES, MAX_TABLE_CELLS
 from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import encoding_of, read_bytes
 
@@ -76,7 +76,7 @@ def read_table(
     `errors` is as in `bytes.decode`: "replace" suits a caller that reads only cells in ASCII.
 
     Raises:
-        LocalFault: it is missing, cannot be read, or is ambiguous.
+        LocalFault: it is missing, cannot be read, is too large, or is ambiguous.
     """
     text, is_guessed = _decode(read_bytes(file, MAX_TABLE_BYTES), file, encoding, errors)
     above, delimiter = _find_headings(text, ids, file)
@@ -84,9 +84,15 @@ def read_table(
     table = TableFile(file, next(records)[1], [], [], is_guessed)
     width = len(table.headings)
     column = table.column(*ids)
-    for line, cells in records:
+    filled = [(line, cells) for line, cells in records if any(cells)]
+    if len(filled) * width > MAX_TABLE_CELLS:
+        raise LocalFault(
+            "{file} is too large: it has {rows} rows and {columns} columns.",
+            "Remove the empty columns, also from the header row, or split the table.",
+        ).format(file=file, rows=len(filled), columns=width)
+    for line, cells in filled:
         cells.extend([""] * (width - len(cells)))
-        if not any(cells) or _is_repeated(cells, table.headings):
+        if _is_repeated(cells, table.headings):
             continue
         if cells[0].startswith("#") and not _ID.fullmatch(cells[column]):
             table.comments.append(line)
@@ -96,7 +102,8 @@ def read_table(
             number = next(at for at, cell in enumerate(cells, 1) if cell and at > width)
             raise at_line(file, line, no_heading(number))
         else:
-            table.rows.append(Row(line, cells[:width]))
+            del cells[width:]
+            table.rows.append(Row(line, cells))
     return table
 
 

@@ -105,7 +105,7 @@ def _fetch(client: Client, body: Json) -> Json:
         show_emergency(event)
         waiting = event.get("waiting_for", {})
         for name in waiting.keys() - said:
-            print_lines(warning(f"Waiting up to a minute for {name}: {waiting[name]}"))
+            print_lines(warning(f"Waiting for {name}: {waiting[name]}"))
         said = set(waiting)
         if event["event"] == "progress":
             update(completed=event["bytes"], total=event["bytes_total"] or None)

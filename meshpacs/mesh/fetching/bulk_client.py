@@ -56,6 +56,8 @@ class BulkClient:
         self._requested = trio.Event()
         self.more_links = False
         """Whether the holder's last `Manifests` message has allowed parallel links."""
+        self.skipped = range(0)
+        """The leaves for which the last `Missing` stands. The holder lacks the first of them."""
 
     @property
     def received_bytes(self) -> int:
@@ -176,6 +178,7 @@ class BulkClient:
                 due.root,
             ):
                 self._expected.popleft()
+                self.skipped = range(due.index, due.end)
                 return message
             case _:
                 raise PeerFault(f"A {type(message).__name__} came that was not requested.")

@@ -5,7 +5,7 @@ The requests are answered in their order. One task reads the next few megabytes 
 
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from enum import Enum
 from functools import partial
 from itertools import islice
@@ -28,6 +28,7 @@ from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.protocol.answers import Rows
 from meshpacs.mesh.protocol.codec import pack
 from meshpacs.mesh.protocol.messages import (
+    Busy,
     Chunk,
     CompressedChunk,
     FoundMetadata,
@@ -72,6 +73,9 @@ COPY_STALL_S = 600.0
 
 IDLE_S = 120.0
 """Seconds until an idle link is closed. A fetch with faster holders may pause for a while."""
+
+REFUSAL_S = 2.0
+"""Seconds for which a link is still read after `Busy`."""
 
 
 class Unreadable(Enum):
@@ -162,6 +166,7 @@ class BulkServer(Component):
         served = self._served[link.purpose]
         if served.total() >= MAX_BULK_LINKS or served[peer] >= limits.MAX_BULK_LINKS_PER_MEMBER:
             log.warning("bulk_refused", peer=short(peer), reason="too many at once")
+            await refuse_as_busy(link)
             return
         served[peer] += 1
         try:
@@ -179,6 +184,17 @@ class BulkServer(Component):
             log.warning("bulk_failed", peer=short(peer), cause=type(fault).__name__)
         finally:
             served -= Counter((peer,))  # also removes members without links
+
+
+async def refuse_as_busy(link: MessageChannel) -> None:
+    """Tell a member that its link is one too many, and wait briefly until it closes the link.
+
+    Closing a socket with an unread request resets the connection, which can discard the answer.
+    """
+    with trio.move_on_after(REFUSAL_S), suppress(Unavailable, PeerFault):
+        await link.send(Busy())
+        while True:
+            await link.receive()
 
 
 def _has_spare_links(served: Counter[NodeId], peer: NodeId) -> bool:

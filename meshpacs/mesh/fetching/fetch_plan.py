@@ -10,7 +10,8 @@ content, a single slide image of 4 GiB would come from one holder alone.)
 
 The leaves of a content can be verified only with its *leaf list*, which has their digests and is
 requested first if there are several. After a wrong leaf or list the holder is not asked for that
-content again, and after `MAX_WRONG` of them it is dropped.
+content again, and after `MAX_WRONG` of them it is dropped. A holder that only lacks a leaf is
+still asked for the others, so damage in different leaves at two holders loses nothing.
 
 The holders' connections are rarely equal, and a request cannot be withdrawn. So the caller, which
 has a clock, reports their speeds, and three rules keep a slow or frozen one from delaying a fetch:
@@ -82,6 +83,9 @@ LOOK_AHEAD = 128
 
 MAX_WRONG = 3
 """Wrong leaves and lists after which a holder is dropped. A bad disk can cause a single one."""
+
+MAX_GAPS = 16
+"""Missing leaves of one content after which a holder counts as lacking all of it."""
 
 
 class _Holder(Mutable):
@@ -186,8 +190,8 @@ class FetchPlan:
             self._by_root[entry.root] = content
         self._holders: dict[NodeId, _Holder] = {}
         self._open = sum(not content.whole for content in self._contents)
-        self._reachable = 0
-        """Number of incomplete contents that at least one holder has."""
+        self._obtainable: set[int] = set()
+        """Positions of the incomplete contents that the holders can complete."""
 
     # ------------------------------------------------------------ progress
 
@@ -198,8 +202,8 @@ class FetchPlan:
 
     @property
     def stuck(self) -> bool:
-        """Whether none of the current holders has any of the missing contents."""
-        return not self.done and not self._reachable
+        """Whether the current holders can complete none of the missing contents."""
+        return not self.done and not self._obtainable
 
     @property
     def lacking(self) -> tuple[InstanceEntry, ...]:
@@ -229,9 +233,8 @@ class FetchPlan:
             content = self._by_root.get(root)
             if content is None or content.whole or node in content.holders:
                 continue
-            if not content.holders:
-                self._reachable += 1
             content.holders.add(node)
+            self._review(content)
             heappush(holder.queue, content.position)
 
     def drop_holder(self, node: NodeId) -> None:
@@ -275,10 +278,18 @@ class FetchPlan:
         return node in self._holders and bool(self._holders[node].flight)
 
     def _exclude(self, content: PartialContent, node: NodeId) -> None:
-        if node in content.holders:
-            content.holders.discard(node)
-            if not content.holders and not content.whole:
-                self._reachable -= 1
+        content.holders.discard(node)
+        content.gaps.pop(node, None)
+        self._review(content)
+
+    def _review(self, content: PartialContent) -> None:
+        """Follow a change of a content's holders or leaves."""
+        if not content.is_obtainable:
+            self._obtainable.discard(content.position)
+        elif content.position not in self._obtainable:
+            self._obtainable.add(content.position)
+            if content.gaps:  # `next_wants` has removed it from the queues
+                self._offer(content)
 
     # ------------------------------------------------------------ requests
 
@@ -307,7 +318,9 @@ class FetchPlan:
             content = self._contents[heappop(holder.queue)] if is_queued else preferred.pop()
             if content.position in waiting or content.settled or node not in content.holders:
                 continue
-            if not content.holders.isdisjoint(holder.outpaced_by):
+            if content.position not in self._obtainable:
+                continue
+            if any(fast in content.holders - content.gaps.keys() for fast in holder.outpaced_by):
                 continue
             if not content.listed:
                 # Lists are small, so each holder is asked, and none waits for a slow one's list.
@@ -347,7 +360,7 @@ class FetchPlan:
         ranges: list[tuple[Digest, int, int]],
     ) -> int:
         """Request runs of one content while the window has free bytes. Return the free bytes."""
-        while free > 0 and (run := content.free_run()):
+        while free > 0 and (run := content.free_run(holder.node)):
             taken = []
             for index in run:
                 if free <= 0:
@@ -384,7 +397,7 @@ class FetchPlan:
                 queued_bytes -= size
                 content = self._by_root[root]
                 is_due = content.asked.get(index) == other.node
-                can_send = holder.node in content.holders and (root, index) not in holder.flight
+                can_send = content.is_at(holder.node, index) and (root, index) not in holder.flight
                 if is_due and can_send and (only is None or root in only):
                     free -= holder.ask(content, index)
                     ranges.append((root, index, 1))
@@ -479,8 +492,7 @@ class FetchPlan:
     def _accepted(self, content: PartialContent) -> LeafAccepted:
         if content.whole:
             self._open -= 1
-            if content.holders:
-                self._reachable -= 1
+        self._review(content)
         return LeafAccepted(content.whole)
 
     def missing(self, node: NodeId, root: Digest) -> None:
@@ -490,11 +502,20 @@ class FetchPlan:
         if content is None or holder is None:
             return
         self._exclude(content, node)
-        for index in [index for asked, index in holder.flight if asked == root]:
-            holder.flight_bytes -= holder.flight.pop((root, index))
-            self._release(content, index, node)
         self._forget_list(content, node)
-        self._offer(content)  # also to the holders that were spared for this one
+        in_flight = [index for asked, index in holder.flight if asked == root]
+        self._forget_leaves(holder, content, in_flight)
+
+    def missing_leaf(self, node: NodeId, root: Digest, skipped: range) -> None:
+        """Note that the holder lacks the first of these leaves, and has not sent the others."""
+        content = self._by_root[root]
+        gaps = content.gaps.get(node, set()) | {skipped.start}
+        if node not in content.holders or len(gaps) >= min(content.count, MAX_GAPS):
+            self.missing(node, root)
+            return
+        content.gaps[node] = gaps
+        self._review(content)
+        self._forget_leaves(self._holders[node], content, skipped)
 
     def _wrong(self, node: NodeId, content: PartialContent, index: int | None) -> Bad:
         self._exclude(content, node)
@@ -523,6 +544,14 @@ class FetchPlan:
     def _senders(self, root: Digest, index: int) -> list[NodeId]:
         """The holders from which a leaf is in flight."""
         return [node for node, holder in self._holders.items() if (root, index) in holder.flight]
+
+    def _forget_leaves(
+        self, holder: _Holder, content: PartialContent, indexes: Iterable[int]
+    ) -> None:
+        for index in indexes:
+            holder.flight_bytes -= holder.flight.pop((content.root, index), 0)
+            self._release(content, index, holder.node)
+        self._offer(content)  # also to the holders that were spared for this one
 
     def _forget_list(self, content: PartialContent, node: NodeId) -> None:
         holder = self._holders.get(node)

@@ -2,7 +2,8 @@
 
 `HolderSessions` connects to all holders, gets their manifests, and requests the leaves that the
 plan assigns to each. It dials a lost holder again if that has sent anything useful since the last
-dial. Meanwhile others are asked for its leaves. It also measures the holders' speeds for the plan.
+dial, and a busy one for as long as it says so. Meanwhile others are asked for its leaves. It also
+measures the holders' speeds for the plan.
 """
 
 from collections import Counter, defaultdict
@@ -33,6 +34,7 @@ from meshpacs.mesh.fetching.parallel_links import ParallelLinks, until_slow
 from meshpacs.mesh.fetching.stage_writer import StageWriter
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.transport.dialer import RelayBusy
+from meshpacs.mesh.transport.link import MemberBusy
 
 RETURN_S = 60.0
 """Seconds that a user's fetch waits for a holder that was lost, or for its busy relay."""
@@ -49,7 +51,7 @@ The holder may have closed it, or a router may have forgotten it.
 """
 
 MAY_HOLD_BACK = phrase("If that node was restored, it may hold the study back: see its health.")
-"""For a holder that closes the link without a manifest. The protocol has no temporary refusal."""
+"""For a holder that closes the link without a manifest, and without saying that it is busy."""
 
 
 class StudyTransfer(Mutable):
@@ -129,6 +131,8 @@ class HolderSessions:
         self._failed: set[NodeId] = set()
         self.awaited: dict[NodeId, str] = {}
         """Holders that are being redialled, each with the reason for its last failure."""
+        self.busy: set[NodeId] = set()
+        """Holders that have answered the last dial with `Busy`."""
         self._study_uid = study_uid
         self._bulk = bulk
         self._check = check
@@ -212,6 +216,8 @@ class HolderSessions:
                 until_s = trio.current_time() + self._return_s
                 pause_s = FIRST_PAUSE_S
                 sent = self.bytes[holder]
+            if holder in self.busy:
+                until_s = trio.current_time() + self._return_s
             if not may_return or trio.current_time() + pause_s > until_s:
                 break
             self.awaited[holder] = why
@@ -219,6 +225,7 @@ class HolderSessions:
             await trio.sleep(pause_s)
             pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
         self.awaited.pop(holder, None)
+        self.busy.discard(holder)
         log.info("holder_lost", holder=short(holder), bytes=self.bytes[holder], cause=why)
         self._note_change()
 
@@ -252,6 +259,7 @@ class HolderSessions:
         while (progress := self._progress_of(holder)) > last_progress:
             last_progress = progress
             self.connecting[holder] = None
+            self.busy.discard(holder)
             may_return = False
             try:
                 await self._connect(holder)
@@ -261,6 +269,11 @@ class HolderSessions:
             except PeerFault as fault:
                 self._blame(holder, fault.what)
                 why = fault.what
+                break
+            except MemberBusy as busy:
+                self.busy.add(holder)
+                why = busy.what
+                may_return = True
                 break
             except Unavailable as lost:
                 why = lost.what
@@ -377,8 +390,11 @@ class HolderSessions:
                 transfer.tasks.start_soon(
                     self._start_instance, transfer, holder, transfer.entries[root], leaves
                 )
+            case messages.Missing(root=root, unreadable=False):
+                transfer.plan.missing_leaf(holder, root, link.client.skipped)
+                self._note_change()
             case messages.Leaves(root=root) | messages.Missing(root=root):
-                if isinstance(answer, messages.Missing) and answer.unreadable:
+                if isinstance(answer, messages.Missing):
                     self.unreadable[holder].add(root)
                 transfer.plan.missing(holder, root)
                 self._note_change()

@@ -31,6 +31,8 @@ class PartialContent(Mutable):
     """Leaves that are requested or not verified yet, each with the holder that it is due from."""
     holders: set[NodeId] = field(default_factory=set)
     """The content's holders. Never iterated, because a set's order differs between processes."""
+    gaps: dict[NodeId, set[int]] = field(default_factory=dict)
+    """The leaves that some of the `holders` lack, usually because they are damaged there."""
 
     def __post_init__(self) -> None:
         self.count = leaf_count(self.size_bytes)
@@ -45,6 +47,19 @@ class PartialContent(Mutable):
     def settled(self) -> bool:
         """Whether every leaf has arrived or is requested."""
         return self.prefix + len(self.beyond) + len(self.asked) == self.count
+
+    @property
+    def is_obtainable(self) -> bool:
+        """Whether leaves are missing, and the holders together have all of them."""
+        if self.whole or not self.holders:
+            return False
+        if len(self.gaps) < len(self.holders):
+            return True
+        return not any(map(self.lacks, set.intersection(*self.gaps.values())))
+
+    def is_at(self, node: NodeId, index: int) -> bool:
+        """Whether a node can be asked for a leaf."""
+        return node in self.holders and index not in self.gaps.get(node, ())
 
     def lacks(self, index: int) -> bool:
         """Whether the content has a leaf with this index that has not arrived."""
@@ -62,14 +77,14 @@ class PartialContent(Mutable):
         """The size of one leaf; the last may be shorter."""
         return min(LEAF_BYTES, self.size_bytes - index * LEAF_BYTES)
 
-    def free_run(self) -> range:
-        """The first consecutive leaves that are not requested yet, at most `RUN_LEAVES`."""
+    def free_run(self, node: NodeId) -> range:
+        """The first consecutive leaves to request from a holder, at most `RUN_LEAVES`."""
         end = min(self.count, self.prefix + SPREAD_LEAVES)
-        first = next((i for i in range(self.prefix, end) if self._free(i)), end)
+        first = next((i for i in range(self.prefix, end) if self._free(node, i)), end)
         last = first
-        while last < min(end, first + RUN_LEAVES) and self._free(last):
+        while last < min(end, first + RUN_LEAVES) and self._free(node, last):
             last += 1
         return range(first, last)
 
-    def _free(self, index: int) -> bool:
-        return index not in self.asked and index not in self.beyond
+    def _free(self, node: NodeId, index: int) -> bool:
+        return index not in self.asked and index not in self.beyond and self.is_at(node, index)

@@ -22,6 +22,7 @@ from meshpacs.compression.speed import Speed
 from meshpacs.mesh.protocol.codec import Payload, UnknownType, decode, encode, encode_in_place
 from meshpacs.mesh.protocol.messages import (
     FIRST_IGNORABLE_TYPE,
+    Busy,
     LinkPurpose,
     Message,
     Part,
@@ -45,6 +46,10 @@ BATCH_BYTES = 64 * limits.KIB
 OVERLAP_S = limits.HANDSHAKE_TIMEOUT_S + 2
 """Two links that became ready within this time were dialled at the same time: a handshake takes at
 most `HANDSHAKE_TIMEOUT_S`, and both sides see a link become ready within a round trip."""
+
+
+class MemberBusy(Unavailable):
+    """A member serves as many bulk links as it can. Nothing has failed."""
 
 
 class Connection(StrEnum):
@@ -336,6 +341,7 @@ class Link:
         """Wait for the next message.
 
         Raises:
+            MemberBusy: the peer does not serve this link now.
             Unavailable: the link has ended.
             PeerFault: the peer broke the protocol.
         """
@@ -350,6 +356,8 @@ class Link:
                     async with self._sending:
                         while self._outbox:
                             await self._flush()
+            if isinstance(message, Busy):
+                raise MemberBusy("That node is busy with other transfers.", "Try again later.")
             if message is not None:
                 self._pace_contents((message,))
                 return message

@@ -11,7 +11,7 @@ from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.limits import MAX_BULK_LINKS_PER_MEMBER
 from meshpacs.common.logger import log
-from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S
+from meshpacs.mesh.fetching.bulk_server import COPY_STALL_S, refuse_as_busy
 from meshpacs.mesh.protocol.messages import LinkPurpose, Message, Unsupported
 from meshpacs.mesh.transport.connection_manager import ConnectionManager
 from meshpacs.mesh.transport.link import Link
@@ -74,6 +74,8 @@ class MemberRequests:
                     await opener(link)
                 finally:
                     self._opened[peer] -= 1
+            else:
+                await refuse_as_busy(link)
         except PeerFault as fault:
             self._report_fault(peer, fault.what)
         except MeshError as fault:

@@ -509,3 +509,9 @@ class OpenStudy:
     ) -> memoryview:
         """Like `stored_leaf`, into the buffer that `place` returns for the chunk's size."""
         return self._contents.read_leaf_into(root, index, place, syntax)
+
+    def intact_leaf_into(
+        self, root: Digest, index: int, place: Callable[[int], memoryview]
+    ) -> memoryview:
+        """Like `stored_leaf_into`, but a damaged chunk leaves the others readable."""
+        return self._contents.read_leaf_into(root, index, place, keeps_damaged=True)

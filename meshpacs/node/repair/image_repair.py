@@ -16,6 +16,7 @@ from meshpacs.archive.unreadable import ContentKey, FileUnreadable, is_store_dow
 from meshpacs.archive.writers.restoring import ImageSource
 from meshpacs.common.disk import DiskFull, ObjectInColdStorage, ObjectUnavailable
 from meshpacs.common.errors import MeshError
+from meshpacs.common.ids import Digest
 from meshpacs.common.limits import MAX_UNREADABLE_IMAGES
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import counted, joined, phrase
@@ -49,8 +50,13 @@ class ImageRepair:
         fetcher: FetchManager,
         links: Bulk,
         backups: Callable[[], list[ImageSource]],
+        sent_in_part: Callable[[], set[Digest]],
     ) -> None:
-        """`links` dials paced links. `backups` is called in a worker thread."""
+        """`links` dials paced links. `backups` is called in a worker thread.
+
+        `sent_in_part` returns the images that must stay, as members need their intact chunks.
+        """
+        self._sent_in_part = sent_in_part
         self._backups = backups
         self._context = context
         self._fetcher = fetcher
@@ -65,17 +71,24 @@ class ImageRepair:
         self._lock = trio.Lock()
         self.worker = Worker("image_repair", self._repair_if_due, POLL_S, delay_s=POLL_S)
 
-    def _state(self) -> tuple[set[ContentKey], int]:
-        return set(self._archive.unreadable.all()), self._archive.counts(only_losses=True).losses
+    async def _unreadable(self) -> list[ContentKey]:
+        """The unreadable images that can be repaired now."""
+        listed = await self._executor.read(self._archive.unreadable.all)
+        in_use = self._sent_in_part()
+        return [(root, syntax) for root, syntax in listed if root not in in_use]
+
+    async def _state(self) -> tuple[set[ContentKey], int]:
+        counts = await self._executor.read(partial(self._archive.counts, only_losses=True))
+        return set(await self._unreadable()), counts.losses
 
     async def _repair_if_due(self) -> None:
         if not self._archive.is_checked:
             return
-        unreadable, losses = state = await self._executor.read(self._state)
+        unreadable, losses = state = await self._state()
         is_new = state != self._tried
         if (unreadable or losses) and (is_new or trio.current_time() >= self._due_s):
             await self.repair()
-            self._tried = await self._executor.read(self._state)
+            self._tried = await self._state()
             self._pause_s = POLL_S if is_new else min(2 * self._pause_s, LONGEST_PAUSE_S)
             self._due_s = trio.current_time() + self._pause_s
 
@@ -91,7 +104,7 @@ class ImageRepair:
             is_lost_disk = len(losses) > AT_ONCE
             is_lost_disk |= (self._context.home.folder / REPLACED_FILE).exists()
             backups = [] if is_lost_disk else await trio.to_thread.run_sync(self._backups)
-            unreadable = list(await self._executor.read(self._archive.unreadable.all))
+            unreadable = await self._unreadable()
             for content in unreadable[self._share(len(unreadable))]:
                 if await self._executor.write(self._retry, content, backups) and not is_lost_disk:
                     await self._give_up_if_held(content)

@@ -80,7 +80,7 @@ def member_sources(archive: Archive, manifests: ManifestStore) -> MemberSources:
     gate = Gate(ArchiveExecutor(archive), None, audit, dict, access=None, activity=None)
     gate.rules = ()
     gate.check_current = _is_current
-    sources = MemberSources(gate, archive, manifests, trio.lowlevel.checkpoint)
+    sources = MemberSources(gate, archive, manifests, trio.lowlevel.checkpoint, keeps_damaged=True)
     sources.may_copy = _is_offered
     return sources
 

@@ -381,6 +381,52 @@ def test_a_missing_content_is_not_requested_from_that_holder_again() -> None:
     assert plan.lacking == (big.entry,)
 
 
+@pytest.mark.parametrize("bert_bytes_s", [FAST, SLOW])
+def test_holders_that_lack_different_leaves_complete_a_content(bert_bytes_s: int) -> None:
+    big = large("x", 100)
+    plan = planned([big], ANNA, BERT)
+    plan.note_speeds({ANNA: FAST, BERT: bert_bytes_s})
+    plan.listed(ANNA, big.root, 0)
+    serve(plan, big, {ANNA: {1, 2, 70}, BERT: {0, 3, 99}})
+    assert plan.done
+
+
+def test_a_leaf_that_all_holders_lack_ends_the_plan_until_another_holder_comes() -> None:
+    big = large("x", 100)
+    plan = planned([big], ANNA, BERT)
+    plan.listed(ANNA, big.root, 0)
+    serve(plan, big, {ANNA: {1}, BERT: {1}})
+    assert stuck(plan)
+    plan.add_holder(CARL, [big.root])
+    assert not stuck(plan)
+    serve(plan, big, {ANNA: {1}, BERT: {1}, CARL: set(range(2, 100))})
+    assert plan.done
+
+
+def test_a_holder_that_has_lost_a_content_is_not_asked_for_each_leaf() -> None:
+    big = large("x", 100)
+    plan = planned([big], ANNA, BERT)
+    plan.listed(ANNA, big.root, 0)
+    refusals = serve(plan, big, {ANNA: set(range(100)), BERT: set()})
+    assert plan.done
+    assert refusals <= fetch_plan.MAX_GAPS + 1
+
+
+def serve(plan: FetchPlan, instance: Instance, lacking: dict[NodeId, set[int]]) -> int:
+    """Answer requests until there are none, and return the number of `Missing` answers."""
+    refusals = 0
+    while ranges := [(node, run) for node in lacking for run in plan.next_wants(node).ranges]:
+        for node, (root, first, count) in ranges:
+            for index in range(first, first + count):
+                if index in lacking[node]:
+                    plan.missing_leaf(node, root, range(index, first + count))
+                    refusals += 1
+                    break
+                if plan.came(node, root, index):
+                    have_leaf(plan, node, instance, index)
+    return refusals
+
+
 def test_a_holder_without_the_leaf_list_does_not_have_the_content() -> None:
     big = large("x", 2)
     plan = planned([big], ANNA, BERT)
@@ -535,6 +581,8 @@ def test_each_leaf_is_written_once_and_no_honest_holder_is_blamed(seed: int) -> 
         if node == loser and rng.random() < 0.1:
             plan.missing(node, root)
             queues[node] = deque(q for q in queues[node] if q[0] != root)
+        elif node != honest and wanted is not None and rng.random() < 0.1:
+            plan.missing_leaf(node, root, range(wanted, wanted + 1))
         elif node == loser and rng.random() < 0.02:
             plan.drop_holder(node)
             queues[node].clear()

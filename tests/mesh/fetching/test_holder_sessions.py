@@ -5,8 +5,9 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.common.instances import StudyState, study_root
-from meshpacs.common.limits import LEAF_BYTES
+from meshpacs.common.limits import LEAF_BYTES, MAX_BULK_LINKS
 from meshpacs.common.structs import replace
 from meshpacs.compression.codecs import Codec
 from meshpacs.mesh.fetching import fetch as fetching
@@ -14,7 +15,9 @@ from meshpacs.mesh.fetching import holder_sessions
 from meshpacs.mesh.fetching.chunk_decoder import ChunkDecoder
 from meshpacs.mesh.fetching.fetch_plan import FetchPlan
 from meshpacs.mesh.fetching.fetch_services import Located
+from meshpacs.mesh.protocol.messages import LinkPurpose
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Row, Status
+from tests.dataset.small_files import stored_file
 from tests.mesh.fetching.fetch_nodes import STUDY, fetch_nodes, instance
 
 
@@ -129,6 +132,75 @@ async def test_a_duplicate_still_serves_as_a_dictionary(tmp_path, monkeypatch, s
         assert (bert.entries(), bert.blamed) == (anna.entries(), [])
         assert Codec.DICTIONARY in codecs
         assert {leaf for leaf in anna.served if anna.served.count(leaf) > 1} == set(duplicates)
+
+
+async def test_damage_in_different_chunks_at_two_holders_loses_nothing(tmp_path):
+    async with fetch_nodes(tmp_path, "anna", "bert", "carl") as (anna, bert, carl):
+        anna.take(instance(1, size=4 * LEAF_BYTES))
+        await bert.fetch()
+        for holder, indexes in ((anna, (0, 2)), (bert, (1, 3))):
+            path, offset, _ = stored_file(holder.archive, holder.entries()[0].root)
+            with path.open("r+b") as file:
+                for index in indexes:
+                    file.seek(offset + index * LEAF_BYTES + LEAF_BYTES // 2)
+                    file.write(b"damage")
+        done = await carl.fetch()
+        assert (done.instances, done.partial, carl.blamed) == (1, False, [])
+        assert carl.entries() == anna.entries()
+
+
+# ---------------------------------------------------------------- busy holders
+
+
+def make_busy(holder, asker, monkeypatch, *, dials):
+    """Let other members take all of a holder's links during the next dials of a node."""
+    monkeypatch.setattr(holder_sessions, "FIRST_PAUSE_S", 0.001)
+    monkeypatch.setattr(holder_sessions, "LONGEST_PAUSE_S", 0.001)
+    refusals = iter(range(dials))
+
+    def bulk(peer):
+        if peer == holder.node:
+            is_busy = next(refusals, None) is not None
+            holder.serving._served[LinkPurpose.BULK][b"others"] = MAX_BULK_LINKS if is_busy else 0
+        return asker.bulk(peer)
+
+    # Ten pauses take longer than a lost holder is awaited.
+    change_services(asker, bulk=bulk, return_s=0.005)
+    return bulk
+
+
+async def test_a_fetch_waits_as_long_as_its_holder_is_busy_and_blames_nobody(tmp_path, monkeypatch):
+    async with fetch_nodes(tmp_path, "anna", "bert") as (anna, bert):
+        anna.take(instance(1))
+        make_busy(anna, bert, monkeypatch, dials=10)
+        failed = failures_of(bert)
+        async with bert.fetcher.fetch(fetching.Selection(STUDY)) as following:
+            while not following.fetch.progress.waiting_for:
+                await following.fetch.changed.wait()
+            assert "busy" in following.fetch.progress.waiting_for["anna"]
+            await following.fetch.ended.wait()
+            done = await following.end()
+        assert (done.instances, done.unheard, failed, bert.blamed) == (1, (), [], [])
+
+
+async def test_a_busy_holder_that_may_have_more_is_awaited(tmp_path, monkeypatch):
+    monkeypatch.setattr(fetching, "MANIFESTS_S", float("inf"))
+    async with fetch_nodes(tmp_path, "anna", "bert", "carl") as (anna, bert, carl):
+        anna.take(instance(1))
+        bert.take(instance(1, series="2"))
+        make_busy(anna, carl, monkeypatch, dials=10)
+        done = await carl.fetch()
+        assert (done.instances, done.unheard) == (2, ())
+
+
+async def test_a_copy_leaves_a_busy_holder_for_later_and_blames_nobody(tmp_path, monkeypatch):
+    async with fetch_nodes(tmp_path, "anna", "bert") as (anna, bert):
+        anna.take(instance(1))
+        links = make_busy(anna, bert, monkeypatch, dials=1)
+        failed = failures_of(bert)
+        with pytest.raises(Unavailable, match="busy with other transfers"):
+            await bert.fetcher.copy(STUDY, [anna.node], links)
+        assert (failed, bert.blamed) == ([], [])
 
 
 # ---------------------------------------------------------------- late manifests

@@ -107,10 +107,10 @@ async def test_a_study_that_is_absent_or_being_fetched_is_not_deleted(tmp_path, 
         asked, go_on = trio.Event(), trio.Event()
         read_leaf = Contents.read_leaf_into
 
-        def slow(*what):
+        def slow(*what, **options):
             trio.from_thread.run_sync(asked.set)
             trio.from_thread.run(go_on.wait)
-            return read_leaf(*what)
+            return read_leaf(*what, **options)
 
         monkeypatch.setattr(Contents, "read_leaf_into", slow)
         async with trio.open_nursery() as nursery:

@@ -8,8 +8,11 @@ import trio
 from meshpacs.archive.contents import Contents
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import Damaged
+from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.dataset.dates import DAY_US
+from meshpacs.mesh.protocol.messages import LinkPurpose
 from meshpacs.node.repair.scrubbing import Scrubbing, damaged_images
+from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import LocalNode, local_mesh, study, uids
 
 
@@ -67,6 +70,30 @@ async def test_a_damaged_image_is_fetched_from_another_clinic_and_reported(tmp_p
         assert not nord.context.archive.losses()
         health = await nord.service.health.report()
         assert any("1 image damaged" in trouble.what for trouble in health.troubles)
+
+
+async def test_a_damaged_image_stays_while_a_member_reads_its_intact_chunks(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        await nord.take_in(tmp_path / "in", {"a": instance(1, size=2 * LEAF_BYTES)})
+        await sued.fetch(STUDY)
+        await checked(nord)
+        archive = nord.context.archive
+        (entry,) = archive.study_entries(STUDY)
+        (image,) = nord.home.archive.glob("blobs/*/*.dcm")
+        image.write_bytes(image.read_bytes()[:-1])
+        link = Mock(peer=sued.context.node, purpose=LinkPurpose.BULK)
+        with nord.service.member_sources.open(link) as source:
+            assert await source.chunks([(entry.root, 2)]) == [None]
+            await nord.service.image_repair.repair()
+            assert list(archive.unreadable.all()) == [(entry.root, entry.transfer_syntax)]
+            assert await source.chunks([(entry.root, 0)]) != [None]
+        await nord.service.image_repair.repair()
+        archive.verify(entry.root, entry.transfer_syntax)
+        assert not archive.unreadable.all()
+        (problem,) = await damaged_images(nord.context)
+        assert "1 image damaged" in problem.what
 
 
 @pytest.mark.parametrize("damaged", ["owner", "cache"])
