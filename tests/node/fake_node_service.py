@@ -370,7 +370,7 @@ class FakeNodeService:
     is_researcher = False
     links_file: Path = Path("no-linked-patients.json")
 
-    finder = retrievals = property(lambda self: self)
+    finder = retrievals = holder_checks = property(lambda self: self)
 
     def __post_init__(self) -> None:
         def part(real, **answers):
@@ -498,6 +498,9 @@ class FakeNodeService:
     async def extended_copies(self, patient_id):
         return []
 
+    async def prepare_search(self, query: Query) -> bool:
+        return self.is_only_member
+
     async def count_lost(self, query: Query) -> int:
         return 0
 
@@ -585,6 +588,7 @@ class FakeNodeService:
         viewing: bool = False,
         export: bool = False,
         can_warn: bool = False,
+        for_client: bool = False,
     ) -> AsyncIterator[FakeRetrieving]:
         self._remember("retrieve", study_uid, series, instances)
         try:

@@ -124,7 +124,7 @@ async def _search(
     async with node.finder.find_pages(
         query,
         None,
-        local_only=local_only or node.is_only_member,
+        local_only=local_only or await node.holder_checks.prepare_search(query),
         budget_us=FIND_WAIT_S * SECOND,
         names_patient=True,
     ) as pages:

@@ -241,6 +241,7 @@ class _Retrieval(Generic[R]):
             association.calling_title,
             open_destination,
             has_local_ids=has_local_ids,
+            for_client=True,
         )
         series, instances = _series_and_instances(selected)
         await sub_operations.run(found.uids, series, instances, confirm, found.patients)

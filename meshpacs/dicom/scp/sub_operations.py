@@ -137,6 +137,8 @@ class SubOperations(Component):
     """The maximum number of instances."""
     has_local_ids: bool = False
     """Whether the destination gets priors under this clinic's Patient IDs."""
+    for_client: bool = False
+    """Whether an AE has asked this node, and not another member; see `HolderChecks.check`."""
 
     def __post_init__(self) -> None:
         self._series = self._instances = frozenset[str]()
@@ -252,7 +254,7 @@ class SubOperations(Component):
 
     async def _find_further(self, uid: str) -> None:
         retrieval = self._node_service.retrievals.retrieve(
-            uid, series=self._series, instances=self._instances
+            uid, series=self._series, instances=self._instances, for_client=self.for_client
         )
         local = set(self._local[uid].entries if uid in self._local else ())
         try:

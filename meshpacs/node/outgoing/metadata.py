@@ -113,6 +113,7 @@ class MetadataFinder(Component):
         selection: Selection,
         *,
         can_warn: bool,
+        for_client: bool,
     ) -> StudyMetadata:
         """The metadata of a study, or of some of its series or instances.
 
@@ -133,7 +134,9 @@ class MetadataFinder(Component):
         with (
             nullcontext() if local.has_all(selection) else self._context.connections.pacer.slowed()
         ):
-            checked, local = await self._checks.check(local, selection, can_warn=can_warn)
+            checked, local = await self._checks.check(
+                local, selection, can_warn=can_warn, for_client=for_client
+            )
             holdings = await self._holdings(study, tuple(checked.differing))
         report = (await self._checks.with_holdings(checked, local, holdings)).report
         own = selection.of(local.stored)

@@ -165,12 +165,13 @@ class Retrievals:
         viewing: bool = False,
         export: bool = False,
         can_warn: bool = False,
+        for_client: bool = False,
     ) -> AsyncIterator[InstanceStream]:
         """Give the instances of a study, or of some of its series, one by one, from any holder.
 
         Leaving the context stops the transfer. Single `instances` that are here are given at once,
         without asking other members. If a study or series is here, entering waits for the check
-        whether others have more of it; for `can_warn` see `HolderChecks.check`.
+        whether others have more of it; for `can_warn` and `for_client` see `HolderChecks.check`.
 
         `viewing`: a viewer requests single instances of one series. From the second one on, or
         after `prepare_viewing`, the whole series is fetched: those that are requested first, then
@@ -194,7 +195,9 @@ class Retrievals:
                 else None
             )
             if local is not None and selection.of(local.present):
-                retrieval = self._checked(selection, local, open_study, can_warn=can_warn)
+                retrieval = self._checked(
+                    selection, local, open_study, can_warn=can_warn, for_client=for_client
+                )
             else:
                 retrieval = self._fetched(selection, open_study, viewing=viewing)
             async with retrieval as source:
@@ -250,10 +253,18 @@ class Retrievals:
 
     @asynccontextmanager
     async def _checked(
-        self, selection: Selection, local: LocalStudy, open_study: Open, *, can_warn: bool
+        self,
+        selection: Selection,
+        local: LocalStudy,
+        open_study: Open,
+        *,
+        can_warn: bool,
+        for_client: bool,
     ) -> AsyncIterator[InstanceStream]:
         """Retrieve a selection that is at least partly here, dialling only differing holders."""
-        checked, local = await self._checks.check(local, selection, can_warn=can_warn)
+        checked, local = await self._checks.check(
+            local, selection, can_warn=can_warn, for_client=for_client
+        )
         if local.has_all(selection) and not checked.differing:
             held = HeldInstances(selection, selection.of(local.present))
             yield self._stream(held, open_study, checked)
@@ -357,10 +368,11 @@ class Retrievals:
         series: frozenset[str] = frozenset(),
         instances: frozenset[str] = frozenset(),
         can_warn: bool = False,
+        for_client: bool = False,
     ) -> StudyMetadata:
         """The metadata of a study, or of some of its series, without fetching them.
 
-        For `can_warn` see `HolderChecks.check`.
+        For `can_warn` and `for_client` see `HolderChecks.check`.
 
         Raises:
             NoHolderFound: no member that answered holds any.
@@ -374,7 +386,9 @@ class Retrievals:
                 await anext(source, None)
         selection, is_part = await self._readable(Selection(study_uid, series, instances))
         open_study = partial(self._open, study_uid, is_part=is_part)
-        return await self._metadata.find(open_study, selection, can_warn=can_warn)
+        return await self._metadata.find(
+            open_study, selection, can_warn=can_warn, for_client=for_client
+        )
 
     async def tar_file(
         self,

@@ -31,6 +31,8 @@ class Clinic:
         """The node's `checks`, and the `links` for transfers that it has dialled."""
         self.delay_s = 0
         """How long the node takes to answer another member's query."""
+        self.answered = 0
+        """The number of other members' queries that have reached the node."""
         self._folders = (folder / str(number) for number in count())
         callers, token = callers_with_token(folder / "web", TokenRole.VIEWER)
         self._app = dicomweb_app(node.service, callers)
@@ -41,12 +43,13 @@ class Clinic:
         finder, driver = self.node.service.finder, self.node.context.engine_driver
         find_holders, search = finder.find_holders, driver._search_archive
 
-        def counted(study_uid):
+        def counted(*arguments, **options):
             self.counts.update(checks=1)
-            return find_holders(study_uid)
+            return find_holders(*arguments, **options)
 
         async def delayed(effect):
             if effect.asker is not None:
+                self.answered += 1
                 await trio.sleep(self.delay_s)
             return await search(effect)
 
@@ -85,9 +88,9 @@ class Clinic:
         files = {str(number): instance(number, **options) for number in numbers}
         await self.node.take_in(next(self._folders), files)
 
-    async def get(self, path):
+    async def get(self, path, **headers):
         return await ask(
-            self._app, "GET", f"/dicomweb/studies/{STUDY}{path}", headers=self._headers
+            self._app, "GET", f"/dicomweb/studies/{STUDY}{path}", headers=self._headers | headers
         )
 
     async def search(self, query):
@@ -102,11 +105,16 @@ class Clinic:
         instances = len(re.findall(rb'Content-Location|"00080018"', reply.body))
         return instances, reply.headers.get("warning", ""), trio.current_time() - began_s
 
-    async def move(self, *others):
+    async def move(self, *others, for_client=True):
         """Send the study, and these other ones before it, to a new `Receiver`."""
         receiver = Receiver()
         sending = SubOperations(
-            self.node.service, Operation(1), receiver.tally, "DESK", receiver.open
+            self.node.service,
+            Operation(1),
+            receiver.tally,
+            "DESK",
+            receiver.open,
+            for_client=for_client,
         )
         await sending.run([*others, STUDY], (), ())
         return receiver

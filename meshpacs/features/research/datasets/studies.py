@@ -141,9 +141,10 @@ class CollectionStudies:
         viewing: bool = False,
         export: bool = False,
         can_warn: bool = False,
+        for_client: bool = False,
     ) -> AsyncIterator[InstanceStream]:
         """Like `Retrievals.retrieve`, within the collection."""
-        del viewing, can_warn
+        del viewing, can_warn, for_client
         selection = Selection(study_uid, series, instances)
         study, entries = await self._select(selection)
         if export:
@@ -161,9 +162,10 @@ class CollectionStudies:
         series: frozenset[str] = frozenset(),
         instances: frozenset[str] = frozenset(),
         can_warn: bool = False,
+        for_client: bool = False,
     ) -> StudyMetadata:
         """Like `Retrievals.find_metadata`, within the collection."""
-        del can_warn
+        del can_warn, for_client
         study, entries = await self._select(Selection(study_uid, series, instances))
         found = await self._executor.read(
             lambda: (

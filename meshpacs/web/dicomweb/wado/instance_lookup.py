@@ -122,6 +122,7 @@ def retrieval(
             viewing=viewing,
             export=export,
             can_warn=can_warn,
+            for_client=not export,
         ) as source:
             entries = await source.entries()
             log_retrieval(request, study, len(entries))

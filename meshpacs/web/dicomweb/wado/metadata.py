@@ -38,7 +38,7 @@ async def retrieve_metadata(node: Served, request: Request) -> ASGIApp:
     async def answer(reply: instance_lookup.Reply) -> None:
         study, series, instances = instance_lookup.selected_uids(request)
         found = await node.retrievals.find_metadata(
-            study, series=series, instances=instances, can_warn=True
+            study, series=series, instances=instances, can_warn=True, for_client=True
         )
         instance_lookup.log_retrieval(request, study, len(found.wanted))
         pieces = _write(
