@@ -11,6 +11,7 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.node.outgoing.holder_checks import SHARED_S
 from meshpacs.node.patients.timeline import find_timeline
 from tests.features.practice_software.results.practice import image
+from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.local_ids.test_local_labels import Clinics
 from tests.node.outgoing.two_holders import SERIES, with_two_holders
 from tests.node.readers.practices import receive
@@ -43,6 +44,13 @@ async def cost(clinic, work, pause_s):
     return {name: min(each[name] for each in costs) for name in ("messages", "links", "bytes")}
 
 
+async def view(clinic):
+    await clinic.search(f"StudyInstanceUID={STUDY}")
+    await trio.sleep(0.2)
+    for path in ("/series", "/instances", ""):
+        await clinic.get(path)
+
+
 async def measure(north, _south):
     series = partial(north.wado, SERIES)
     return {
@@ -53,6 +61,9 @@ async def measure(north, _south):
         ),
         "a series": await cost(north, series, SHARED_S),
         "a series with a shared check": await cost(north, series, 0),
+        "a study's search, series, instances and WADO-RS": await cost(
+            north, partial(view, north), 0
+        ),
     }
 
 
