@@ -7,6 +7,7 @@ of unknown type and reserved bytes are ignored, as PS3.8 9.3.1 requires.
 
 import struct
 from collections.abc import Callable, Iterator, Sized
+from functools import lru_cache
 from typing import TypeVar
 
 from meshpacs.common import limits
@@ -46,6 +47,10 @@ LENGTH_LIMITS = {
     PduType.RELEASE_RP: SMALL_BYTES,
     PduType.ABORT: SMALL_BYTES,
 }
+
+REMEMBERED_ITEMS = 1024
+REMEMBERED_BYTES = 1024
+"""The number of decoded items of one kind that are kept, and the length of the longest."""
 
 FIXED_BYTES = 68
 """Version, AE titles and reserved bytes at the start of A-ASSOCIATE-RQ and -AC (PS3.8 9.3.2)."""
@@ -243,6 +248,17 @@ def _title(raw: bytes) -> str:
     return "".join(c if c.isascii() and c.isprintable() else "\ufffd" for c in text).strip(" ")
 
 
+def _remembered(read: Callable[[memoryview], T]) -> Callable[[memoryview], T]:
+    """Decode each short item only once: an AE proposes the same 120 contexts in each C-GET."""
+
+    @lru_cache(REMEMBERED_ITEMS)
+    def read_once(data: bytes) -> T:
+        return read(memoryview(data))
+
+    return lambda item: read_once(bytes(item)) if len(item) <= REMEMBERED_BYTES else read(item)
+
+
+@_remembered
 def _proposed_context(item: memoryview) -> ProposedContext:
     context_id = _context_id(item)
     abstract: str | None = None
@@ -317,6 +333,7 @@ def _user_information(body: memoryview) -> UserInformation:
     )
 
 
+@_remembered
 def _role_selection(item: memoryview) -> RoleSelection:
     sop_class, roles = _sized(item, "role selection")
     scu, scp = _unpack(">BB", roles, "role selection")

@@ -107,8 +107,12 @@ async def serve_association(
     offer = _offers(scp, request, host, allowed, private_classes)
     answer, agreement = negotiate(request, offer, has_extended_negotiation)
     connection.agree(agreement)
-    proposed = {context.abstract_syntax for context in request.contexts}
-    unknown = sorted(uid for uid in proposed if service_of(uid, private_classes) is None)
+    declined = {
+        context.abstract_syntax
+        for context in request.contexts
+        if context.id not in agreement.contexts
+    }
+    unknown = sorted(uid for uid in declined if service_of(uid, private_classes) is None)
     if unknown:
         log.info(
             "dicom_classes_not_supported",
@@ -118,11 +122,7 @@ async def serve_association(
             mend="If they are a manufacturer's private image classes, add them to "
             "dicom.private_classes.",
         )
-    refused = {
-        service_of(context.abstract_syntax, private_classes)
-        for context in request.contexts
-        if context.id not in agreement.contexts
-    }
+    refused = {service_of(uid, private_classes) for uid in declined}
     association = AcceptedAssociation(
         connection,
         scp.node_service,
@@ -166,15 +166,20 @@ def _offers(
     if receives and Service.GET in allowed:
         log.info("dicom_get_without_roles", calling=request.calling, host=host)
     sent_best = preferred_for_sending(scp.node_service.decodable, prefer)
+    # Any transfer syntax, because data sets are stored as they are sent. As SCU this node sends
+    # them in a C-GET.
+    storage = Capability(
+        None,
+        scu=Service.GET in allowed,
+        scp=Service.STORE in allowed,
+        sends=sent_best,
+        assumes_scp=receives,
+    )
 
     def offer(abstract_syntax: str) -> Capability | None:
         service = service_of(abstract_syntax, private_classes)
         if service is Service.STORE:
-            # Any transfer syntax, because data sets are stored as they are sent. As SCU this node
-            # sends them in a C-GET.
-            get = Service.GET in allowed
-            store = Service.STORE in allowed
-            return Capability(None, scu=get, scp=store, sends=sent_best, assumes_scp=receives)
+            return storage
         if service not in allowed:
             return None
         # Without pixels, Explicit VR is preferred: it can be read without a dictionary. The
