@@ -1,6 +1,6 @@
 """C-FIND as SCP: one query to the whole mesh, each match once (PS3.4 C.4.1)."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, NodeId
@@ -94,12 +94,7 @@ async def serve_find(received: accepted_association.ReceivedQuery, request: Find
     except MeshError as fault:
         final = find_failure(final, fault, association.calling_title)
     association.counts["found"] += 1
-    operation.finishing = True
-    # The last matches and the final response are one write, so that the peer wakes up once.
-    connection = association.connection
-    await connection.send_all(
-        [unsent + encode_message(context.id, final, b"", connection.max_fragment)]
-    )
+    await send_final(received, final, unsent)
 
 
 async def _search(
@@ -215,40 +210,62 @@ async def _send_matches(
     response: FindResponse,
     before: bytes,
 ) -> bytes:
-    """Send `before` and the responses for the matches.
-
-    The last responses are not sent but returned, for the caller to send.
-    """
+    """Send `before` and the responses for the matches, like `send_rows`."""
     association = received.association
-    context = received.context
-    connection = association.connection
+    node = association.node_service.node
     status = statuses.PENDING_IGNORED_KEYS if asked.unsupported else statuses.PENDING
-    pending = replace(response, has_data=True, status=status)
     entries = association.ae_registry.entries_for(association.calling_title, association.host)
     availability_elsewhere = ONLINE if any(entry.online for entry in entries) else NEARLINE
-    unsent = [before]
-    size = len(before)
-    for match in result.matches:
-        if received.operation.cancelled:
-            return b""
-        node = association.node_service.node
-        local = node in match.holders
-        whole = node not in match.partial
-        row = write_match(
+
+    def row_of(match: Match) -> bytes:
+        is_here = node in match.holders and node not in match.partial
+        return write_match(
             asked,
             with_issuer(match, result, node),
             title=association.called_title,
-            availability=ONLINE if local and whole else availability_elsewhere,
-            explicit=context.explicit,
+            availability=ONLINE if is_here else availability_elsewhere,
+            explicit=received.context.explicit,
             charset=association.default_charset,
         )
-        unsent.append(encode_message(context.id, pending, row, connection.max_fragment))
+
+    pending = replace(response, has_data=True, status=status)
+    return await send_rows(received, pending, map(row_of, result.matches), before)
+
+
+async def send_rows(
+    received: accepted_association.ReceivedQuery,
+    pending: FindResponse,
+    rows: Iterable[bytes],
+    before: bytes = b"",
+) -> bytes:
+    """Send `before` and a response for each row, in few writes, until a C-CANCEL comes.
+
+    The last responses are not sent but returned, for `send_final`.
+    """
+    connection = received.association.connection
+    unsent = [before]
+    size = len(before)
+    for row in rows:
+        if received.operation.cancelled:
+            return b""
+        unsent.append(encode_message(received.context.id, pending, row, connection.max_fragment))
         size += len(unsent[-1])
         if size >= WRITE_BYTES:
             await connection.send_all([b"".join(unsent)])
             unsent.clear()
             size = 0
     return b"".join(unsent)
+
+
+async def send_final(
+    received: accepted_association.ReceivedQuery, final: FindResponse, unsent: bytes
+) -> None:
+    """Send the last matches and the final response in one write, so that the peer wakes up once."""
+    received.operation.finishing = True
+    connection = received.association.connection
+    await connection.send_all(
+        [unsent + encode_message(received.context.id, final, b"", connection.max_fragment)]
+    )
 
 
 def with_issuer(match: Match, result: QueryResult, own: NodeId) -> Record:

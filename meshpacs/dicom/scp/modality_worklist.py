@@ -7,12 +7,14 @@ logged and left out. The entries that staff make are in a second folder (`workli
 Steps that a modality has reported as ended are left out (`node/worklist/mpps_status.py`).
 """
 
+import os
 import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from stat import S_ISREG
 from typing import BinaryIO, TypeVar
 
 import trio
@@ -29,7 +31,7 @@ from meshpacs.dicom.protocol.messages import FindRequest, FindResponse
 from meshpacs.dicom.protocol.statuses import CANCELLED, PENDING, PENDING_IGNORED_KEYS
 from meshpacs.dicom.scp import worklist_files
 from meshpacs.dicom.scp.accepted_association import ReceivedQuery
-from meshpacs.dicom.scp.c_find import find_failure
+from meshpacs.dicom.scp.c_find import find_failure, send_final, send_rows
 from meshpacs.dicom.scp.worklist_values import with_modality_codes
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
@@ -80,10 +82,8 @@ async def serve_worklist_find(
 ) -> None:
     """Answer a C-FIND."""
     association = received.association
-    context = received.context
-    operation = received.operation
-    connection = association.connection
     final = FindResponse(responded_id=request.message_id, sop_class=request.sop_class)
+    unsent = b""
     try:
         wanted, steps = await with_timeout(partial(_search, worklist, received))
     except MeshError as fault:
@@ -91,21 +91,21 @@ async def serve_worklist_find(
     else:
         status = PENDING_IGNORED_KEYS if wanted.unsupported else PENDING
         pending = replace(final, has_data=True, status=status)
-        for step in steps:
-            if operation.cancelled:
-                final = replace(final, status=CANCELLED)
-                break
-            row = identifiers.write_worklist_match(
+        rows = (
+            identifiers.write_worklist_match(
                 wanted,
                 step.record,
                 worklist_files.dictionary_entry,
-                explicit=context.explicit,
+                explicit=received.context.explicit,
                 charset=association.default_charset,
             )
-            await connection.send(context.id, pending, row)
+            for step in steps
+        )
+        unsent = await send_rows(received, pending, rows)
+        if received.operation.cancelled:
+            final = replace(final, status=CANCELLED)
     association.counts["scheduled"] += 1
-    operation.finishing = True
-    await connection.send(context.id, final)
+    await send_final(received, final, unsent)
 
 
 async def scheduled_studies(worklist: "Worklist") -> list[OrderedStudy]:
@@ -240,7 +240,7 @@ class Worklist(Mutable):
                         ).format(limit=MAX_WORKLIST_STEPS, folder=self.folder)
         # Copied first, because other threads read and change the cache at the same time.
         for file in list(self._cache):
-            if file.parent in folders and file not in present:
+            if file not in present and file.parent in folders:
                 self._cache.pop(file, None)
         return Listing(tuple(sorted(steps, key=_order)), tuple(unusable))
 
@@ -280,8 +280,8 @@ def _files(folder: Path) -> list[tuple[Path, Stamp]]:
         if file.suffix.lower() not in (".wl", ".json"):
             continue
         try:
-            if file.is_file():
-                status = file.stat()
+            status = file.stat()
+            if S_ISREG(status.st_mode):
                 found.append((file, (status.st_mtime_ns, status.st_size)))
         except FileNotFoundError:
             pass  # removed since the folder was listed
@@ -303,7 +303,7 @@ def _entries(folder: Path) -> list[Path]:
         Unavailable: it cannot be read. An empty worklist would be a wrong answer.
     """
     try:
-        return sorted(folder.iterdir())
+        return sorted(folder.iterdir(), key=os.fspath)
     except (FileNotFoundError, NotADirectoryError):
         return []
     except OSError as error:

@@ -246,15 +246,14 @@ def test_a_file_that_vanishes_during_the_listing_is_ignored(
 ) -> None:
     for name in ("1", "2", "3"):
         write(folder / f"{name}.wl", entry(name=name))
-    look = Path.is_file
+    look = Path.iterdir
 
-    def is_file(path: Path) -> bool:
-        found = look(path)
-        if path.name == "2.wl":
-            path.unlink()
+    def iterdir(path: Path) -> list[Path]:
+        found = list(look(path))
+        (folder / "2.wl").unlink(missing_ok=True)
         return found
 
-    monkeypatch.setattr(Path, "is_file", is_file)
+    monkeypatch.setattr(Path, "iterdir", iterdir)
     assert names(folder) == ["1", "3"]
 
 
@@ -279,7 +278,7 @@ def test_an_inaccessible_file_is_unusable(folder: Path, monkeypatch: pytest.Monk
     def denied(_: Path, **_how: object) -> NoReturn:
         raise PermissionError(errno.EACCES, "Permission denied")
 
-    for look in ("is_file", "is_dir", "read_bytes"):
+    for look in ("stat", "is_dir", "read_bytes"):
         monkeypatch.setattr(Path, look, denied)
     assert reason(folder) == "It cannot be read: Permission denied."
 
