@@ -109,6 +109,14 @@ async def test_searches_warn_of_a_silent_member(north, south):
 
 
 @simulated
+async def test_searches_warn_of_a_member_that_is_off(north, south):
+    await south.node.stop()
+    await trio.sleep(1)
+    await open_study(north)
+    assert "South" in (await listed(north))[1]
+
+
+@simulated
 async def test_a_member_that_has_returned_is_searched(north, south):
     await south.receive(3)
     await south.node.stop()
@@ -279,8 +287,11 @@ async def test_c_find_and_c_get_find_the_part_of_a_separate_practice(tmp_path):
         await receive(three.sued, image(number=2))
         pairs = *GET_PAIRS, (STUDY_ROOT_FIND, PLAIN)
         async with connected(three.west.service, pairs=pairs) as requestor:
-            for _ in range(2):
-                assert len((await find(requestor, Level.IMAGE, keys))[0]) == 2
+            # The check may reach a member before the search that names the patient.
+            checks = three.west.service.holder_checks
+            await checks.prepare_search(parse_query([BY_UID], Level.STUDY))
+            await until(lambda: (check := checks._early.get(STUDY)) and check.ended.is_set())
+            assert len((await find(requestor, Level.IMAGE, keys))[0]) == 2
             assert (
                 len((await get(requestor, parse_query([BY_UID], Level.STUDY).keys)).instances) == 2
             )
