@@ -8,6 +8,9 @@ from meshpacs.admin_client.transport import FIND_S, Client, Json
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_ROWS_PER_HOLDER
 
+BLOCK_BYTES = 64 * 1024
+"""Bytes of a tar file that are read at once. `tarfile` copies the rest of a block at each read."""
+
 
 def all_matches(client: Client, body: Json) -> Json:
     """Search without the limit on rows."""
@@ -55,7 +58,7 @@ def study_files(
     try:
         with (
             client.file("/v1/export", {"study_uid": study_uid, **part}) as packed,
-            tarfile.open(fileobj=packed, mode="r|") as files,
+            tarfile.open(fileobj=packed, mode="r|", bufsize=BLOCK_BYTES) as files,
         ):
             yield contents(files)
     except (tarfile.TarError, ConnectionError) as error:

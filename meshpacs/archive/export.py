@@ -9,8 +9,11 @@ from tempfile import mkstemp
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.index.stored_corrections import Correction
 from meshpacs.common.disk import disk_faults, remove_file, replace_file, write_all
-from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.instances import InstanceEntry, exported_name
+
+BLOCK_BYTES = 1024 * 1024
+"""Bytes of a tar file that are collected into one block: each block costs a thread switch."""
 
 
 def export_study(
@@ -87,6 +90,25 @@ def pack_study(
     Raises:
         MeshError: a stored content is damaged or cannot be read. The tar file has no end then.
     """
+    block: list[bytes] = []
+    size = 0
+    try:
+        for piece in _tar_pieces(contents, entries, correction):
+            block.append(piece)
+            size += len(piece)
+            if size >= BLOCK_BYTES:
+                yield b"".join(block)
+                block.clear()
+                size = 0
+    except MeshError:
+        yield b"".join(block)  # the files before the damaged one
+        raise
+    yield b"".join(block)
+
+
+def _tar_pieces(
+    contents: Contents, entries: Iterable[InstanceEntry], correction: Correction
+) -> Iterator[bytes]:
     for entry in entries:
         member = tarfile.TarInfo(exported_name(entry).as_posix())
         member.size, pieces = contents.file_content(entry.root, entry.transfer_syntax, correction)
