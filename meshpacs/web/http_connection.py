@@ -29,6 +29,9 @@ With trio's 16 KiB, one CT slice waits five times for a client on a new connecti
 
 RECEIVE_BYTES = 64 * 1024
 
+UPLOAD_BYTES = 256 * 1024
+"""Bytes read at once after a read that was full. Each piece of a body passes five layers."""
+
 ENCRYPT_BYTES = 64 * 1024
 """Bytes encrypted at once. OpenSSL keeps a buffer of that size, and a slow client another."""
 
@@ -76,6 +79,7 @@ class HttpConnection(anyio.abc.ByteStream):
         self._socket = sock
         self._send_s = send_s
         self._writes = 0
+        self._is_uploading = False
         self._tls: ssl.SSLObject | None = None
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
@@ -123,7 +127,9 @@ class HttpConnection(anyio.abc.ByteStream):
     async def receive(self, max_bytes: int = RECEIVE_BYTES) -> bytes:
         with _as_broken():
             if self._tls is None:
-                return await self._read(max_bytes)
+                piece = await self._read(UPLOAD_BYTES if self._is_uploading else max_bytes)
+                self._is_uploading = len(piece) >= RECEIVE_BYTES
+                return piece
             received = b""
             while (data := self._decrypt(self._tls, received, max_bytes)) is None:
                 received = await self._read(RECEIVE_BYTES)
