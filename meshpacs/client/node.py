@@ -3,7 +3,7 @@
 import re
 import sys
 import warnings
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from io import BytesIO
@@ -157,9 +157,12 @@ class Node:
         Raises:
             LocalFault: a path is in a node's home, backup or export, which must be imported.
         """
-        upload = Upload(self._client, self._home)
-        for source in [instances] if isinstance(instances, str | PathLike | Dataset) else instances:
-            upload.send(source)
+        sources = [instances] if isinstance(instances, str | PathLike | Dataset) else instances
+        with Upload(self._client, self._home) as upload:
+            for source in sources:
+                upload.send(source)
+                if not isinstance(sources, Collection):  # a generator may rely on its last item
+                    upload.wait_for_answers()
         if refused := upload.report.refused:
             _, reason = refused[0]
             _warn([f"{plural(len(refused), 'instance')} refused. The first reason: {reason}"])
