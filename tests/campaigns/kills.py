@@ -41,10 +41,11 @@ from tests.campaigns.campaign import (
     check_log,
 )
 from tests.campaigns.interruption import BackgroundTask, Interruptions
-from tests.campaigns.two_nodes import TwoNodes
+from tests.campaigns.two_nodes import FILES_PER_REQUEST, TwoNodes
 
 SHARES = {
-    ("import", "founder"): 300,
+    ("import", "founder"): 180,
+    ("STOW-RS", "founder"): 120,
     ("fetch", "member"): 200,
     ("fetch", "founder"): 150,
     ("query", "member"): 50,
@@ -118,6 +119,7 @@ class KillCampaign(TwoNodes):
     def prepare(self) -> None:
         """Start the mesh, and do each kind of work once without a kill, to measure it."""
         found_and_join(self.nodes, "Kills")
+        self.add_token()
         self.founder.end()
         stock(self.founder.archive, 1, self._studies, STUDY_INSTANCES)
         up_all(self.nodes)
@@ -127,6 +129,7 @@ class KillCampaign(TwoNodes):
         measure = partial(self.interruptions.interrupt, kill=None)
         study = self.new_study(IMPORTED)
         measure("import", partial(self.import_study, self.founder, study))
+        measure("STOW-RS", partial(self._stow, self.new_study(IMPORTED)))
         study = self.import_whole(self.founder, FETCHED)
         measure("fetch", partial(self.fetch, self.member, study))
         measure("query", self._find)
@@ -141,7 +144,10 @@ class KillCampaign(TwoNodes):
         left = [max(0.0, times * n / total - self.kills[key]) for key, n in SHARES.items()]
         ((work, victim),) = self.draw.choices(list(SHARES), left)
         rounds = {
-            "import": self._import_round,
+            "import": partial(
+                self._store_round, "import", partial(self.import_study, self.founder)
+            ),
+            "STOW-RS": partial(self._store_round, "STOW-RS", self._stow),
             "fetch": self._fetch_round,
             "query": self._query_round,
             "join": self._join_round,
@@ -195,18 +201,23 @@ class KillCampaign(TwoNodes):
 
     # ---------------------------------------------------------------- rounds
 
-    def _import_round(self, victim: str) -> None:
+    def _stow(self, study: StudyFiles) -> Json:
+        """Like `import_study`. A refusal is an error."""
+        self.stow(study, list(study.sop_uids), self.draw.choice(FILES_PER_REQUEST))
+        return {}
+
+    def _store_round(self, work: str, store: Callable[[StudyFiles], Json], victim: str) -> None:
         study = self.new_study(IMPORTED)
         for _ in self._repeats():
-            self._interrupt("import", victim, partial(self.import_study, self.founder, study))
+            self._interrupt(work, victim, partial(store, study))
             acknowledged = self.acknowledged[self.founder.name].instances.get(study.uid, {})
             shown = self._shown(self.founder, study)
             lost = acknowledged.keys() - shown
             self.outcome.check(not lost, f"lost after a kill, though acknowledged: {lost}")
-        refused = self.import_study(self.founder, study)
+        refused = store(study)
         self.outcome.check(
             not refused and self._shown(self.founder, study) == study.roots.keys(),
-            f"study {study.uid} is incomplete after another import: {refused}",
+            f"study {study.uid} is incomplete after another {work}: {refused}",
         )
         shutil.rmtree(study.folder)
 
@@ -344,8 +355,8 @@ class KillCampaign(TwoNodes):
 
 KILLS = Campaign(
     "kills",
-    "kill -9 at random moments of import, fetch, query, join and roster update; 1,000 times in "
-    "about 90 minutes.",
+    "kill -9 at random moments of import, STOW-RS, fetch, query, join and roster update; 1,000 "
+    "times in about 90 minutes.",
     add_options,
     run,
 )

@@ -35,7 +35,7 @@ from testbed.nodes import (
     wait_known,
     wait_linked,
 )
-from tests.campaigns.acknowledged import Acknowledged
+from tests.campaigns.acknowledged import Acknowledged, StudyFiles
 from tests.campaigns.campaign import (
     CUT_LINE,
     Campaign,
@@ -51,14 +51,14 @@ from tests.campaigns.recorded_disk import (
     recorded_disk,
     require_recorded_disks,
 )
-from tests.campaigns.two_nodes import TwoNodes
+from tests.campaigns.two_nodes import FILES_PER_REQUEST, TwoNodes
 
 IMPORTED = {8: 10, 256: 3}
 LARGE = {8: 4, 256: 2, 1024: 1}
 """Number of images by width; the largest are 2 MB, which are two leaves."""
 
 SENT = {8: 100}, {8: 12, 256: 3}, {8: 5, 1024: 1, 1536: 1}
-"""The same for studies that arrive by C-STORE. The largest image is 4.7 MB."""
+"""The same for studies that arrive by C-STORE or STOW-RS. The largest image is 4.7 MB."""
 
 ASSOCIATIONS = 1, 2, 4
 SENT_TWICE = 0, 0, 0.3
@@ -150,6 +150,7 @@ class PowerCutCampaign(TwoNodes):
             wait_complete(self.nodes)
             self._state.node = self.founder.client().get("/v1/status")["node"]
             self._state.members.add(self.member.client().get("/v1/status")["node"])
+            self.add_token()
             self.founder.down()
 
     def finish(self) -> None:
@@ -214,7 +215,7 @@ class PowerCutCampaign(TwoNodes):
 
     def _all_work(self) -> None:
         work = [self._import, self._import, self._receive, self._receive, self._fetch]
-        work += [self._delete, self._invite, self._revoke]
+        work += [self._stow, self._stow, self._delete, self._invite, self._revoke]
         self.draw.shuffle(work)
         for act in work:
             act()
@@ -228,11 +229,22 @@ class PowerCutCampaign(TwoNodes):
 
     def _receive(self) -> None:
         """Receive a study by C-STORE."""
+        study, names = self._to_send()
+        self.send(self.founder, study, names, self.draw.choice(ASSOCIATIONS))
+        shutil.rmtree(study.folder)
+
+    def _stow(self) -> None:
+        """Receive a study by STOW-RS."""
+        study, names = self._to_send()
+        self.stow(study, names, self.draw.choice(FILES_PER_REQUEST))
+        shutil.rmtree(study.folder)
+
+    def _to_send(self) -> tuple[StudyFiles, list[str]]:
+        """A new study, and the names of its files, some of them twice."""
         study = self.new_study(self.draw.choice(SENT))
         twice = self.draw.choice(SENT_TWICE)
         names = [n for n in study.sop_uids for _ in range(1 + (self.draw.random() < twice))]
-        self.send(self.founder, study, names, self.draw.choice(ASSOCIATIONS))
-        shutil.rmtree(study.folder)
+        return study, names
 
     def _delete(self) -> None:
         """Delete any study, or the last one, which may still be on its way to the disk."""

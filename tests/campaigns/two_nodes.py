@@ -1,9 +1,13 @@
 """Two nodes of one mesh, the work that campaigns give them, and what they acknowledge."""
 
+import json
 import random
 import shutil
+import subprocess
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
+from http.client import OK, HTTPConnection, HTTPException
 from itertools import count
 from pathlib import Path
 from time import monotonic, sleep
@@ -15,6 +19,8 @@ from meshpacs.dataset.uids import EXPLICIT_LITTLE
 from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.dicom.protocol.statuses import SUCCESS
 from meshpacs.dicom.scu.requestor import AeEndpoint, open_association
+from meshpacs.node.core.home import Home
+from meshpacs.web.dicomweb.http.multipart import MultipartWriter
 from testbed.images import CT, data_set
 from testbed.nodes import Broken, Json, NodeProcess, local_addresses
 from tests.campaigns.acknowledged import Acknowledged, StudyFiles, write_study
@@ -23,6 +29,11 @@ from tests.campaigns.interruption import Command
 
 FIRST_STUDY = 1_000_000
 """Number of the first new study. Studies that an archive has from the start have lower ones."""
+
+FILES_PER_REQUEST = 1, 5, 100
+"""The sizes of STOW-RS requests that campaigns choose from."""
+
+STOW_S = 60.0
 
 NEWS_LIMIT_S = 20.0
 """For news of the roster to reach a node that was killed. Connecting again takes up to 2 s."""
@@ -40,6 +51,7 @@ class TwoNodes:
         self.acknowledged = {self.founder.name: Acknowledged(), self.member.name: Acknowledged()}
         """By the node's name."""
         self._numbers = count(FIRST_STUDY)
+        self._token = ""
 
     @property
     def nodes(self) -> tuple[NodeProcess, NodeProcess]:
@@ -127,6 +139,46 @@ class TwoNodes:
         trio.run(send_all)
         if faults:
             raise Broken(f"An association with {node.name} has failed: {faults[0]}")
+
+    def add_token(self) -> None:
+        """Let `stow` store at the founder."""
+        command = self.founder.command("token", "add", "campaign", "--role", "staff")
+        self._token = subprocess.check_output(command, text=True, stderr=subprocess.DEVNULL).strip()
+
+    def stow(self, study: StudyFiles, names: Sequence[str], per_request: int) -> None:
+        """Send files of a study to the founder by STOW-RS.
+
+        Raises:
+            Broken: a request has failed.
+        """
+        address = (Home(self.founder.home).running() or {}).get("web")
+        if address is None:
+            raise Broken(f"{self.founder.name} is down.")
+        name_of = {sop_uid: name for name, sop_uid in study.sop_uids.items()}
+        for first in range(0, len(names), per_request):
+            sent = names[first : first + per_request]
+            answer = self._post_files(address, [study.folder / name for name in sent])
+            for item in answer["00081199"]["Value"]:
+                self._on_stored(self.founder, study, name_of[item["00081155"]["Value"][0]])
+                self.outcome.counts["instances acknowledged by STOW-RS"] += 1
+
+    def _post_files(self, address: str, files: Sequence[Path]) -> Json:
+        writer = MultipartWriter("application/dicom")
+        body = b"".join(writer.part_head({}) + file.read_bytes() for file in files) + writer.end()
+        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": writer.content_type}
+        port = int(address.rpartition(":")[2])
+        try:
+            with closing(HTTPConnection("127.0.0.1", port, timeout=STOW_S)) as connection:
+                connection.request("POST", "/dicomweb/studies", body, headers)
+                response = connection.getresponse()
+                content = response.read()
+        except (OSError, HTTPException) as error:
+            raise Broken(f"A STOW-RS request has failed: {error}") from error
+        failure = f"{self.founder.name} answers STOW-RS with {response.status}: {content[:300]!r}"
+        if response.status != OK:
+            self.outcome.check(False, failure)
+            raise Broken(failure)
+        return dict(json.loads(content))
 
     def _on_stored(self, node: NodeProcess, study: StudyFiles, name: str) -> None:
         self.acknowledged[node.name].add_instances(study.uid, study.instance(name))
