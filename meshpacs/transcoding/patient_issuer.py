@@ -32,6 +32,9 @@ READ = frozenset({INSTITUTION, PATIENT_NAME, PATIENT_ID, ISSUER_OF_PATIENT_ID, B
 ISSUER_CHARACTERS = 64
 """Maximum length of an Issuer of Patient ID (VR LO)."""
 
+QUICK_BYTES = 8 * 1024
+"""Nearly all files have their patient within so many bytes: at most a thousand elements."""
+
 FIRST_BYTES = 16 * 1024
 """Bytes of a file that are first searched for the patient; doubled as needed."""
 
@@ -129,6 +132,15 @@ def read_patient(head: bytes, *, whole: bool, default: str) -> PatientHead | Non
     return PatientHead(
         patient, found[INSTITUTION], meta.offset + start, meta.offset + end, meta.transfer_syntax
     )
+
+
+def read_patient_quickly(head: bytes, default: str) -> PatientHead | None:
+    """Like `read_patient`, but None if that could take too long for the event loop."""
+    head = head[:QUICK_BYTES]
+    meta = read_file_meta(head, whole=False)
+    if meta is None or meta.transfer_syntax in DEFLATED_SYNTAXES:
+        return None
+    return read_patient(head, whole=False, default=default)
 
 
 def _inflate_beginning(data: memoryview) -> bytes:

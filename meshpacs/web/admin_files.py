@@ -8,20 +8,21 @@ import msgspec
 from starlette.responses import StreamingResponse
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.limits import MAX_ATTACHMENT_BYTES, MIB
+from meshpacs.common.limits import MAX_ATTACHMENT_BYTES
 from meshpacs.dicom.scp.worklist_day import as_study, find_scheduled
 from meshpacs.features.attachments.attachments import too_large
 from meshpacs.features.export.packing import Write, add_file, tar_stream
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.routes import Body, Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
+from meshpacs.node.incoming.file_batch import FileResult
 from meshpacs.node.incoming.file_patients import FileStudy
 from meshpacs.node.incoming.receiver import TemporaryFile
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.web.admin_json import FileStream
 from meshpacs.web.page.studies.export import index_writer
 from meshpacs.web.page.texts import languages, texts_in
-from meshpacs.web.uploads import uploaded_file
+from meshpacs.web.uploads import stored_file, uploaded_file
 
 ROUTES = Routes()
 
@@ -83,19 +84,14 @@ async def _import_files(
     return await _import_paths(node, send, [upload.path], issuer, prefix=prefix, reported=uids)
 
 
-@ROUTES.add("POST /v1/store", last_event="stored", upload=uploaded_file)
-async def _store(node: WholeNode, upload: TemporaryFile) -> object:
+@ROUTES.add("POST /v1/store", last_event="stored", upload=stored_file)
+async def _store(upload: FileResult) -> object:
     """The body is one DICOM file, which is stored as by STOW-RS. Returns the `outcome`: `stored`,
     `unchanged`, `conflict`, or `refused` with a `reason`.
     """
-    try:
-        async with node.receive_from_client("admin API") as receiver:
-            for offset in range(0, upload.size, MIB):
-                await receiver.write(memoryview(await upload.read(offset, MIB)))
-            stored = await receiver.commit()
-    except InstanceNotStored as refusal:
-        return {"outcome": "refused", "reason": str(refusal)}
-    return {"outcome": stored.outcome}
+    if isinstance(upload, InstanceNotStored):
+        return {"outcome": "refused", "reason": str(upload)}
+    return {"outcome": upload.outcome}
 
 
 @ROUTES.add("POST /v1/export")

@@ -9,6 +9,7 @@ from starlette.requests import ClientDisconnect, Request
 
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.dicom.connection import SILENCE_S
+from meshpacs.node.incoming.file_batch import FileResult
 from meshpacs.node.incoming.receiver import DISCARD_S, TemporaryFile
 from meshpacs.node.service import NodeService
 
@@ -28,10 +29,64 @@ async def body_pieces(request: Request) -> AsyncGenerator[bytes]:
                 return
             yield piece
     except (ClientDisconnect, trio.TooSlowError) as error:
-        raise LocalFault("The file is incomplete.", "Upload it again.") from error
+        raise _incomplete() from error
     finally:
         with trio.move_on_after(DISCARD_S, shield=True):
             await stream.aclose()
+
+
+class JoinedFiles:
+    """Splits a body that has files of known sizes, one after another."""
+
+    def __init__(self, pieces: AsyncIterator[bytes]) -> None:
+        self._pieces = pieces
+        self._held = b""
+        self._left = 0
+        """Bytes of the current file that are not read yet."""
+
+    async def begin_file(self, size: int) -> None:
+        """Skip the rest of the current file. Raises like `read`."""
+        while await self.read():
+            pass
+        self._left = size
+
+    async def read(self) -> bytes | None:
+        """The next piece of the current file; None at its end.
+
+        Raises:
+            LocalFault: the body ends before that.
+        """
+        if not self._left:
+            return None
+        while not self._held:
+            if (received := await anext(self._pieces, None)) is None:
+                raise _incomplete()
+            self._held = received
+        piece, self._held = self._held[: self._left], self._held[self._left :]
+        self._left -= len(piece)
+        return piece
+
+
+@asynccontextmanager
+async def stored_file(node: NodeService, request: Request) -> AsyncIterator[FileResult]:
+    """Store the request's body as by STOW-RS, for a route of the admin API.
+
+    Raises:
+        LocalFault: it is empty or incomplete.
+    """
+    results: list[FileResult] = []
+    size = 0
+    async with (
+        node.receive_from_client("admin API") as batch,
+        aclosing(body_pieces(request)) as pieces,
+    ):
+        async for piece in pieces:
+            size += len(piece)
+            await batch.write(piece)
+        if not size:
+            raise _empty()
+        await batch.end_file(results.append)
+    yield results[0]
 
 
 @asynccontextmanager
@@ -63,9 +118,17 @@ async def uploaded_file(
                 except MeshError as error:
                     fault = error  # clients read no response before they have sent everything
         if fault or not file.size:
-            raise fault or LocalFault("The file is empty.", "Choose another one.")
+            raise fault or _empty()
         await file.flush()
         yield file
     finally:
         with trio.move_on_after(DISCARD_S, shield=True):
             await file.close()
+
+
+def _incomplete() -> LocalFault:
+    return LocalFault("The file is incomplete.", "Upload it again.")
+
+
+def _empty() -> LocalFault:
+    return LocalFault("The file is empty.", "Choose another one.")

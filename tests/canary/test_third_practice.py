@@ -167,10 +167,11 @@ def bring_a_prior(north, south):
     described |= {"patient_name": CONTROL.name, "birth_date": CONTROL.born}
     south.post("/v1/import/check", study=described)
     south.post("/v1/store", by_api, "application/dicom")
-    form = south.post("/upload/file", by_page, "application/dicom")["ask"]
+    upload = f"/upload/files?sizes={len(by_page)}"
+    form = south.post(upload, by_page, "application/dicom")["files"][0]["ask"]
     kept = form.partition('name="patient" value="')[2].partition('"')[0]
     answer = json.loads(page(south, "/upload/answer", patient=kept, whose="ours"))
-    south.post(f"/upload/file?answers={answer['answer']}", by_page, "application/dicom")
+    south.post(f"{upload}&answers={answer['answer']}", by_page, "application/dicom")
     south.post("/v1/patients/priors", study_uid=prior)
     north.post("/v1/patients/priors", study_uid=CONTROL.study)
     for decision in ("confirm", "undo"):

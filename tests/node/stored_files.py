@@ -5,6 +5,7 @@ import io
 import pydicom
 
 from meshpacs.dataset.part10 import file_meta_of
+from meshpacs.node.incoming.views import InstanceNotStored
 
 
 def changed(file, syntax="", **values):
@@ -22,3 +23,16 @@ async def store(node, title, *files):
         async with node.service.receive_instance(*announced) as receiver:
             await receiver.write(memoryview(file)[meta.offset :])
             await receiver.commit()
+
+
+async def store_batch(opened, *files):
+    """Store files in the context of a `FileBatch`, and raise the first refusal."""
+    results = []
+    async with opened as batch:
+        for file in files:
+            await batch.write(file)
+            await batch.end_file(results.append)
+    for result in results:
+        if isinstance(result, InstanceNotStored):
+            raise result
+    return results

@@ -140,17 +140,9 @@ class InstanceReceiver:
         self._writer = None  # a commit that fails leaves nothing to discard
         assert writer is not None
         with _not_kept(), writer:
-            verdict = self._commit(writer)
+            result = self._commit(writer)
         self._release_buffer()
-        assert writer.written is not None, "a commit reads the header"
-        header = writer.written.header
-        return InstanceStored(
-            verdict.outcome.value,
-            verdict.study_uid,
-            header.series_uid,
-            header.sop_class,
-            header.sop_uid,
-        )
+        return stored_view(writer, result)
 
     def discard_in_thread(self) -> None:
         if self._writer is not None:
@@ -266,7 +258,21 @@ def _not_kept() -> Iterator[None]:
     try:
         yield
     except MeshError as fault:
-        raise InstanceNotStored(_why(fault), fault) from fault
+        raise not_stored(fault) from fault
+
+
+def stored_view(writer: InstanceWriter, result: StoreResult) -> InstanceStored:
+    """The result of a commit, for the instance's sender."""
+    assert writer.written is not None, "a commit reads the header"
+    header = writer.written.header
+    return InstanceStored(
+        result.outcome.value, result.study_uid, header.series_uid, header.sop_class, header.sop_uid
+    )
+
+
+def not_stored(fault: MeshError) -> InstanceNotStored:
+    """An error of the archive, for the instance's sender."""
+    return InstanceNotStored(_why(fault), fault)
 
 
 def _why(fault: MeshError) -> NotStoredReason:

@@ -51,6 +51,7 @@ from tests.campaigns.lifecycle.images import (
     study_uid,
     versions_in,
 )
+from tests.node.stored_files import store_batch
 
 Json = dict[str, Any]
 
@@ -236,9 +237,7 @@ class Clinic:
     async def stow(self, file: bytes) -> None:
         """Send a file as a STOW-RS client."""
         with on(self.host), with_threads():
-            async with self.service.receive_from_client("program") as receiver:
-                await receiver.write(memoryview(file))
-                await receiver.commit()
+            await store_batch(self.service.receive_from_client("program"), file)
 
     # ------------------------------------------------------------ what can be seen
 

@@ -36,7 +36,7 @@ from tests.features.practice_software.hl7.conftest import Clinic as Hl7Clinic
 from tests.features.practice_software.hl7.messages import message
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.backup.backed_up_nodes import back_up_plain
-from tests.node.stored_files import changed, store
+from tests.node.stored_files import changed, store, store_batch
 from tests.node.test_additions import LETTER, capture, erase
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
 from tests.waiting import until
@@ -143,9 +143,7 @@ async def test_matching_series_go_once_and_a_late_one_goes_alone(started, scp):
 async def test_only_new_work_of_other_senders_counts(started, scp, tmp_path):
     async with started() as north:
         await north.add()
-        async with north.service.receive_from_client("a client") as receiver:
-            await receiver.write(memoryview(instance(1)))
-            await receiver.commit()
+        await store_batch(north.service.receive_from_client("a client"), instance(1))
         await north.node.take_in(tmp_path / "cd", {"2": instance(2)})
         await north.store(instance(3), title="WARD")
         meta = file_meta_of(file := instance(4))

@@ -13,6 +13,7 @@ from meshpacs.node.search import sorted_page
 from tests.dataset.small_files import instance
 from tests.dicom.scp.dates import today
 from tests.features.reports.test_reports import PDF
+from tests.node.stored_files import store_batch
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.sample_patients import ANNA, browser, file
 from tests.web.page.viewer_studies import code
@@ -83,9 +84,7 @@ def image(series, number=1, study="1.1", day=""):
 async def send(node, *files):
     """Store files as a modality does."""
     for each in files:
-        async with node.service.receive_from_client("modality") as receiver:
-            await receiver.write(each)
-            await receiver.commit()
+        await store_batch(node.service.receive_from_client("modality"), each)
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ from tests.node.backup.backed_up_nodes import lose_and_restore, save
 from tests.node.backup.test_backup import replace_archive_disk
 from tests.node.readers.practices import listed
 from tests.node.replication.copy_counts import COPYING
+from tests.node.stored_files import store_batch
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 from tests.web.page.browser import Browser
@@ -206,9 +207,7 @@ async def test_a_dicomweb_client_is_named_like_an_ae(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         node = await after_erasure(mesh)
         file = instance("1.1", study=STUDY, PatientID="7", PatientName="Doe^Jane")
-        async with node.service.receive_from_client("DICOMweb client ai") as receiver:
-            await receiver.write(memoryview(file))
-            await receiver.commit()
+        await store_batch(node.service.receive_from_client("DICOMweb client ai"), file)
         (view,) = await node.service.erasure_list.erasures()
         assert (view.returned.senders, view.returned.unchanged) == (("DICOMweb client ai",), 1)
 

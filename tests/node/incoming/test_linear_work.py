@@ -118,7 +118,7 @@ class Ways:
         assert reply.status == 200, reply.body
 
     async def upload(self, file):
-        await self.post("/upload/file", file)
+        await self.post(f"/upload/files?sizes={len(file)}", file)
 
     async def stow(self, file):
         await self.post("/dicomweb/studies", *multipart(file))

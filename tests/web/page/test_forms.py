@@ -24,7 +24,7 @@ from tests.node.whole_nodes import local_mesh
 from tests.web.page.browser import Browser
 
 FOR_SCRIPTS = {
-    "/scheduled/new/patient", "/upload/file", "/upload/directory", "/studies/fetch",
+    "/scheduled/new/patient", "/upload/files", "/upload/directory", "/studies/fetch",
     "/studies/send", "/images/{study}/prepare", "/images/{study}/picture/{use}",
     "/images/{study}/marks", "/images/{study}/measurements", "/images/{study}/reports/draft",
     "/images/{study}/reports/sign", "/images/{study}/series/{series}/remove",

@@ -9,6 +9,7 @@ import pytest
 from meshpacs.common.limits import MAX_HEADER_BYTES
 from tests.archive.file_import.test_importer import directory
 from tests.mesh.fetching.fetch_nodes import instance
+from tests.node.stored_files import changed
 
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(300)]
 
@@ -84,6 +85,25 @@ def test_a_folder_of_a_cd_is_uploaded(nodes, open_page, tmp_path):
     page.get_by_text("2 images are stored. 2 other files were left out.").wait_for()
     assert page.get_by_text("The CD lacks 2 of its 3 files.").is_visible()
     assert page.get_by_role("link", name="Open the study").is_visible()
+
+
+def test_an_upload_of_several_requests_counts_each_file_and_asks_for_each_patient(
+    nodes, open_page, tmp_path
+):
+    files = [instance(100 + number, study=HERE) for number in range(140)]
+    files[20], files[21] = b"no DICOM", files[21][:-2]
+    files[30] = changed(instance(1, study="1.2.826.0.1.82"), PatientID="82")[:-2]
+    (folder := tmp_path / "cd").mkdir()
+    for number, file in enumerate(files):
+        (folder / f"{number:03}").write_bytes(file)
+    page = open_page(nodes[0], "/upload", role="staff")
+    page.locator("input[multiple]").set_input_files(sorted(folder.iterdir()))
+    for _ in range(2):
+        page.get_by_label("A patient of this clinic").and_(page.locator(":not(:checked)")).check()
+        page.get_by_role("button", name="Store the images").click()
+    page.get_by_text("137 images are stored.").wait_for()
+    problems = page.locator("#problems li").all_inner_texts()
+    assert sorted(problem[:4] for problem in problems) == ["021:", "030:"]
 
 
 def test_a_zip_bomb_is_refused_as_by_an_import(nodes, open_page, tmp_path):

@@ -39,13 +39,19 @@ async def browser(tmp_path):
         yield signed_in
 
 
-async def _upload(browser, file, answers=""):
+async def _send(browser, files, answers="", *, cut=None):
     headers = {"sec-fetch-site": "same-origin", "accept": "application/json"}
-    return await browser._ask("POST", f"/upload/file?answers={answers}", file, headers)
+    path = f"/upload/files?sizes={','.join(str(len(file)) for file in files)}&answers={answers}"
+    return await browser._ask("POST", path, b"".join(files)[:cut], headers)
+
+
+async def _upload(browser, file, answers=""):
+    (reply,) = (await _send(browser, [file], answers)).json["files"]
+    return reply
 
 
 def _kept(reply):
-    return re.search('name="patient" value="([^"]+)"', reply.json["ask"])[1]
+    return re.search('name="patient" value="([^"]+)"', reply["ask"])[1]
 
 
 async def test_the_browser_is_told_the_files_of_a_dicomdir(browser):
@@ -58,7 +64,7 @@ async def test_the_browser_is_told_the_files_of_a_dicomdir(browser):
 async def test_a_foreign_number_keeps_its_issuer_and_can_be_linked(browser):
     file = _of_patient(instance(1, study="1.2.826.0.1.2"), b"9 ")
     asked = await _upload(browser, file)
-    assert "Muster, Anna" in asked.json["ask"]
+    assert "Muster, Anna" in asked["ask"]
     form = {"patient": _kept(asked), "whose": "other", "issuer": "Klinik Süd"}
     refused = await browser.post(
         "/upload/answer", form | {"issuer": "NORD"}, accept="application/json"
@@ -68,14 +74,14 @@ async def test_a_foreign_number_keeps_its_issuer_and_can_be_linked(browser):
     assert "9 at Klinik Sued" in answered["linked"]
     answer = answered["answer"]
     stored = await _upload(browser, file, answer)
-    assert (stored.json["result"], stored.json["study"]) == ("stored", "1.2.826.0.1.2")
-    assert stored.json["title"].startswith("Muster, Anna")
+    assert (stored["result"], stored["study"]) == ("stored", "1.2.826.0.1.2")
+    assert stored["title"].startswith("Muster, Anna")
     await _upload(browser, file, answer)
     entries = await browser.node.audit.who("9", "")
     assert [entry.user for entry in entries if entry.event == "Import"] == ["eva"]
     # Another patient on the same CD is asked for again.
     other = _of_patient(instance(2, study="1.2.826.0.1.2"), b"8 ")
-    assert "ask" in (await _upload(browser, other, answer)).json
+    assert "ask" in await _upload(browser, other, answer)
 
     patients = browser.node.patients
     numbers = patients.links.linked_ids(parse_patient_id("7^^^NORD"))[1:]
@@ -100,26 +106,26 @@ async def test_a_restriction_and_an_opt_out_cover_an_upload_from_its_first_file_
 async def test_an_id_that_is_another_persons_here_is_stored_only_after_a_warning(browser, issuer):
     file = changed(instance(1, study="1.2.826.0.1.2"), IssuerOfPatientID=issuer, **KARL)
     asked = await _upload(browser, file)
-    assert "Another patient in the archive has this Patient ID." in asked.json["ask"]
+    assert "Another patient in the archive has this Patient ID." in asked["ask"]
     form = {"patient": _kept(asked), "whose": "ours"}
     refused = await browser.post("/upload/answer", form, accept="application/json")
     assert (refused.status, "Another patient" in refused.json["what"]) == (400, True)
     answer = (await browser.post("/upload/answer", form | {"anyway": "on"})).json["answer"]
-    assert (await _upload(browser, file, answer)).json["result"] == "stored"
+    assert (await _upload(browser, file, answer))["result"] == "stored"
 
 
 async def test_an_id_that_only_a_scheduled_patient_has_is_hers(browser):
     entry = Match(record_of(Demographics("Muster^Berta", "19800101", "8")), ())
     browser.node.patients.scheduled = AsyncMock(return_value=[entry])
     file = changed(instance(1, study="1.2.826.0.1.2"), PatientID="8", **KARL)
-    assert "Another patient in the worklist" in (await _upload(browser, file)).json["ask"]
+    assert "Another patient in the worklist" in (await _upload(browser, file))["ask"]
     hers = changed(file, PatientName="Muster^Berta", PatientBirthDate="19800101")
-    assert "Another patient" not in (await _upload(browser, hers)).json["ask"]
+    assert "Another patient" not in (await _upload(browser, hers))["ask"]
 
 
 async def test_our_patients_files_with_our_issuer_need_no_question(browser):
     file = changed(instance(1, study="1.2.826.0.1.2"), IssuerOfPatientID="NORD")
-    assert (await _upload(browser, file)).json["result"] == "stored"
+    assert (await _upload(browser, file))["result"] == "stored"
 
 
 async def test_a_member_s_name_means_the_issuer_of_its_numbers(browser):
@@ -130,7 +136,7 @@ async def test_a_member_s_name_means_the_issuer_of_its_numbers(browser):
     form |= {"issuer": "klinik süd", "same": "9^^^SUED"}
     answer = (await browser.post("/upload/answer", form)).json
     assert "linked" not in answer  # it is one number
-    assert (await _upload(browser, file, answer["answer"])).json["result"] == "stored"
+    assert (await _upload(browser, file, answer["answer"]))["result"] == "stored"
     (found,) = await browser.node.patients.patients_with(parse_patient_id("9^^^SUED"))
     assert found.studies == 1
 
@@ -144,12 +150,12 @@ async def test_the_next_cd_of_a_clinic_needs_no_question(browser):
         return out.getvalue()
 
     asked = await _upload(browser, on_cd(1))
-    assert 'name="issuer" value="Klinik West"' in asked.json["ask"]
+    assert 'name="issuer" value="Klinik West"' in asked["ask"]
     form = {"patient": _kept(asked), "whose": "other", "issuer": "Klinik West"}
     answer = (await browser.post("/upload/answer", form)).json["answer"]
-    assert (await _upload(browser, on_cd(1), answer)).json["result"] == "stored"
-    known = (await _upload(browser, on_cd(2))).json["answer"]
-    assert (await _upload(browser, on_cd(2), known)).json["result"] == "stored"
+    assert (await _upload(browser, on_cd(1), answer))["result"] == "stored"
+    known = (await _upload(browser, on_cd(2)))["answer"]
+    assert (await _upload(browser, on_cd(2), known))["result"] == "stored"
 
 
 async def test_own_images_are_stored_as_they_are(browser):
@@ -157,20 +163,20 @@ async def test_own_images_are_stored_as_they_are(browser):
     asked = await _upload(browser, file)
     answered = await browser.post("/upload/answer", {"patient": _kept(asked), "whose": "ours"})
     stored = await _upload(browser, file, answered.json["answer"])
-    assert stored.json["result"] == "stored"
+    assert stored["result"] == "stored"
     again = await _upload(browser, file, answered.json["answer"])
-    assert again.json["result"] == "unchanged"
+    assert again["result"] == "unchanged"
 
 
 async def test_other_files_are_left_out_and_broken_ones_refused_with_the_reason(browser):
-    assert (await _upload(browser, b"hello" * 1000)).json["result"] == "skipped"
+    assert (await _upload(browser, b"hello" * 1000))["result"] == "skipped"
     file = instance(3, study=HERE)
     answer = await browser.post(
         "/upload/answer", {"patient": _kept(await _upload(browser, file)), "whose": "ours"}
     )
     cut = await _upload(browser, file[:-100], answer.json["answer"])
-    assert cut.json["result"] == "refused"
-    assert "ends too early" in cut.json["words"]
+    assert cut["result"] == "refused"
+    assert "ends too early" in cut["words"]
 
 
 @pytest.mark.expensive
@@ -195,4 +201,44 @@ async def test_the_member_that_has_the_patient_under_the_id_of_a_cd_is_suggested
         browser = Browser(west.service, tmp_path, UserRole.STAFF)
         await browser.sign_in()
         asked = await _upload(browser, changed(file, **on_cd))
-    assert f'name="issuer" value="{suggested}"' in asked.json["ask"]
+    assert f'name="issuer" value="{suggested}"' in asked["ask"]
+
+
+def _ours(number, **values):
+    return changed(instance(number, study="1.2.826.0.1.2"), IssuerOfPatientID="NORD", **values)
+
+
+async def test_each_file_of_a_request_has_its_result_up_to_a_question(browser):
+    stranger = _ours(4, PatientID="9", **KARL).replace(b"NORD", b"WEST")
+    files = [
+        _ours(1),
+        b"",
+        b"hello" * 1000,
+        _ours(2)[:-100],
+        _ours(1),
+        _ours(3),
+        stranger,
+        _ours(5),
+    ]
+    *replies, question = (await _send(browser, files)).json["files"]
+    assert [reply["result"] for reply in replies] == [
+        "stored", "skipped", "skipped", "refused", "unchanged", "stored",
+    ]  # fmt: skip
+    assert "answer" in question
+    assert len(await browser.node.references("1.2.826.0.1.2")) == 2
+
+
+async def test_an_id_that_an_earlier_file_of_the_request_has_is_that_persons(browser):
+    hers = _ours(1, PatientID="8", PatientBirthDate="19700214")
+    his = changed(hers, StudyInstanceUID="1.2.826.0.1.3", SOPInstanceUID="1.2.3", **KARL)
+    stored, asked = (await _send(browser, [hers, his])).json["files"]
+    assert stored["result"] == "stored"
+    assert "Another patient in the archive has this Patient ID." in asked["ask"]
+
+
+async def test_the_complete_files_of_a_broken_upload_are_stored_and_logged(browser):
+    reply = await _send(browser, [_ours(1, PatientID="8"), _ours(2, PatientID="8")], cut=-2)
+    assert (reply.status, reply.json["what"]) == (400, "The file is incomplete.")
+    assert len(await browser.node.references("1.2.826.0.1.2")) == 1
+    entries = await browser.node.audit.who("8", "")
+    assert [entry.user for entry in entries if entry.event == "Import"] == ["eva"]

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Mapping
 from collections.abc import Collection as Some
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -21,7 +21,8 @@ from meshpacs.features.research.collections.collection_archive import Collection
 from meshpacs.features.research.collections.collections import Collections
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.incoming.receiver import InstanceReceiver, TemporaryFile
+from meshpacs.node.incoming.file_batch import FileBatch, file_batch
+from meshpacs.node.incoming.receiver import TemporaryFile
 from meshpacs.node.outgoing.gate import LocalUser, OpenStudy
 from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
 from meshpacs.node.outgoing.metadata import StudyMetadata
@@ -200,10 +201,18 @@ class CollectionStudies:
 
     # ------------------------------------------------------------ the reader's own instances
 
-    def receive_from_client(self, came_from: str, study_uid: str = "") -> InstanceReceiver:
-        return InstanceReceiver(
-            self._executor, None, came_from=came_from, study_uid=study_uid, admit=self._admit
+    def receive_from_client(
+        self, came_from: str, study_uid: str = ""
+    ) -> AbstractAsyncContextManager[FileBatch]:
+        """Each file has a commit of its own, because `_admit` must see those before it."""
+        new_writer = partial(
+            self._executor.archive.write_instance,
+            came_from=came_from,
+            study_uid=study_uid,
+            admit=self._admit,
+            is_new=True,
         )
+        return file_batch(self._executor, new_writer, lambda writer, _group: writer.commit())
 
     def temporary_file(self) -> TemporaryFile:
         return TemporaryFile(self._executor)

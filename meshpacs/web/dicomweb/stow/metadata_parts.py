@@ -5,6 +5,7 @@ until the end of the request.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 from urllib.parse import urljoin
 
@@ -14,11 +15,10 @@ import trio
 from meshpacs.common.errors import LocalFault, MeshError, Reason, Refused
 from meshpacs.common.limits import MAX_STORED_METADATA_BYTES, MAX_STORED_PARTS, MIB
 from meshpacs.common.structs import Frozen
-from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND, STORE_STATUSES
-from meshpacs.dicom.scp.accepted_association import refusal_comment
+from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND
 from meshpacs.json_xml.bounds import check_json
 from meshpacs.json_xml.xml_reader import read_xml
-from meshpacs.node.incoming.views import InstanceNotStored
+from meshpacs.node.incoming.file_batch import FileBatch
 from meshpacs.transcoding.jobs import Photo
 from meshpacs.web.dicomweb.http.multipart import Event, PartBegins, PartData, PartEnds
 from meshpacs.web.dicomweb.operations import DICOM_JSON, DICOM_XML
@@ -41,16 +41,10 @@ class _DataSet(Frozen):
 class MetadataStorage:
     """Stores the instances of one request."""
 
-    def __init__(
-        self, node: Served, source: str, study_uid: str, report: StoreReport, address: str
-    ) -> None:
-        """With `study_uid`, other studies' instances are refused.
-
-        `address` is the request's URL.
-        """
+    def __init__(self, node: Served, batch: FileBatch, report: StoreReport, address: str) -> None:
+        """`address` is the request's URL."""
         self._node = node
-        self._source = source
-        self._study_uid = study_uid
+        self._batch = batch
         self._report = report
         self._address = address
         self._part = PartBegins("")
@@ -143,12 +137,12 @@ class MetadataStorage:
                 file = make_file(
                     document, data_set.transfer_syntax, find, self._read_part, self._convert
                 )
-                await self._store(await trio.to_thread.run_sync(tuple, file))
+                pieces = await trio.to_thread.run_sync(tuple, file)
             except Refused as fault:
                 self._report.fail(STORE_CANNOT_UNDERSTAND, fault.what, *uids_of(document))
-            except InstanceNotStored as fault:
-                status = STORE_STATUSES[fault.why]
-                self._report.fail(status, refusal_comment(fault), *uids_of(document))
+                continue
+            await self._write(pieces)
+            await self._batch.end_file(partial(self._report.add, uids_of(document)))
         for _ in self._bulk_parts.keys() - used:
             self._report.fail(
                 STORE_CANNOT_UNDERSTAND, "No BulkDataURI is the Content-Location of a part."
@@ -172,17 +166,14 @@ class MetadataStorage:
         except MeshError as fault:
             raise Refused(Reason.MALFORMED, fault.what) from fault
 
-    async def _store(self, pieces: Sequence[bytes | memoryview | BulkPart]) -> None:
-        async with self._node.receive_from_client(self._source, self._study_uid) as receiver:
-            for piece in pieces:
-                if not isinstance(piece, BulkPart):
-                    await receiver.write(memoryview(piece))
-                    continue
-                for offset in range(0, piece.length, MIB):
-                    count = min(MIB, piece.length - offset)
-                    data = await self._bulk.read(piece.start + offset, count)
-                    await receiver.write(memoryview(data))
-            self._report.stored.append(await receiver.commit())
+    async def _write(self, pieces: Sequence[bytes | memoryview | BulkPart]) -> None:
+        for piece in pieces:
+            if not isinstance(piece, BulkPart):
+                await self._batch.write(piece)
+                continue
+            for offset in range(0, piece.length, MIB):
+                count = min(MIB, piece.length - offset)
+                await self._batch.write(await self._bulk.read(piece.start + offset, count))
 
     async def discard(self) -> None:
         """Remove the temporary file."""

@@ -7,6 +7,9 @@ from starlette.responses import JSONResponse, Response
 
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Mutable, field
+from meshpacs.dicom.protocol.statuses import STORE_STATUSES
+from meshpacs.dicom.scp.accepted_association import refusal_comment
+from meshpacs.node.incoming.file_batch import FileResult
 from meshpacs.node.incoming.views import InstanceStored
 from meshpacs.web.dicomweb.http import responses
 from meshpacs.web.dicomweb.http.data_sets import XmlParts, data_set_writer
@@ -32,6 +35,13 @@ class StoreReport(Mutable):
 
     stored: list[InstanceStored] = field(default_factory=list)
     failed: list[Json] = field(default_factory=list)
+
+    def add(self, uids: tuple[str, str], result: FileResult) -> None:
+        """Record a file's result. `uids` are its SOP Class UID and SOP Instance UID."""
+        if isinstance(result, InstanceStored):
+            self.stored.append(result)
+        else:
+            self.fail(STORE_STATUSES[result.why], refusal_comment(result), *uids)
 
     def fail(self, status: int, reason: str, sop_class: str = "", sop_uid: str = "") -> None:
         """Record an instance that was not stored, or a part that is not an instance."""

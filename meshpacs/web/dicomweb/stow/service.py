@@ -1,6 +1,7 @@
 """STOW-RS: stores the DICOM files of a request while they arrive (PS3.18 10.5)."""
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 
 import trio
 from starlette.requests import Request
@@ -12,10 +13,9 @@ from meshpacs.common.limits import MAX_STORED_PARTS
 from meshpacs.common.logger import log
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.dicom.connection import SILENCE_S
-from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND, STORE_STATUSES
-from meshpacs.dicom.scp.accepted_association import refusal_comment
-from meshpacs.node.incoming.receiver import DISCARD_S, InstanceReceiver
-from meshpacs.node.incoming.views import InstanceNotStored
+from meshpacs.dicom.protocol.statuses import STORE_CANNOT_UNDERSTAND
+from meshpacs.node.incoming.file_batch import FileBatch
+from meshpacs.node.incoming.receiver import DISCARD_S
 from meshpacs.web.callers import CALLER, Caller
 from meshpacs.web.dicomweb.http import multipart
 from meshpacs.web.dicomweb.http.media_types import parse_accept
@@ -62,31 +62,30 @@ async def store_instances(node: Served, request: Request) -> Response:
     report = StoreReport()
     source = f"DICOMweb client {caller.name}"
     study = request.path_params.get("study", "")
-    storage = (
-        FileStorage(node, source, study, report)
-        if part_type == DICOM or not is_multipart
-        else MetadataStorage(node, source, study, report, str(request.url))
-    )
-    try:
-        if boundary and is_multipart:
-            await _read_parts(request, multipart.MultipartReader(boundary), storage.handle, report)
+    async with node.receive_from_client(source, study) as batch:
+        if not (boundary and is_multipart):
+            handle = FileStorage(batch, report).handle
+            await handle(multipart.PartBegins(DICOM))
+            await _read_body(request, lambda data: [multipart.PartData(data)], handle)
+            await handle(multipart.PartEnds())
+        elif part_type == DICOM:
+            await _read_parts(request, boundary, FileStorage(batch, report).handle, report)
         else:
-            await storage.handle(multipart.PartBegins(DICOM))
-            await _read_body(request, lambda data: [multipart.PartData(data)], storage.handle)
-            await storage.handle(multipart.PartEnds())
-        await storage.finish()
-    finally:
-        with trio.move_on_after(DISCARD_S, shield=True):
-            await storage.discard()
+            storage = MetadataStorage(node, batch, report, str(request.url))
+            try:
+                await _read_parts(request, boundary, storage.handle, report)
+                await storage.finish()
+            finally:
+                with trio.move_on_after(DISCARD_S, shield=True):
+                    await storage.discard()
     log.info(
         "dicomweb_store", caller=caller.name, stored=len(report.stored), failed=len(report.failed)
     )
     return report.response(request)
 
 
-async def _read_parts(
-    request: Request, reader: multipart.MultipartReader, handle: Handle, report: StoreReport
-) -> None:
+async def _read_parts(request: Request, boundary: str, handle: Handle, report: StoreReport) -> None:
+    reader = multipart.MultipartReader(boundary)
     await _read_body(request, reader.read, handle)
     if not reader.parts:
         raise LocalFault(
@@ -113,16 +112,14 @@ async def _read_body(
 
 
 class FileStorage:
-    """Stores the DICOM files of one request while they arrive."""
+    """Passes the DICOM files of one request to its batch while they arrive."""
 
-    def __init__(self, node: Served, source: str, study_uid: str, report: StoreReport) -> None:
-        """With `study_uid`, instances of other studies are refused."""
-        self._node = node
-        self._source = source
-        self._study_uid = study_uid
+    def __init__(self, batch: FileBatch, report: StoreReport) -> None:
+        self._batch = batch
         self._report = report
-        self._receiver: InstanceReceiver | None = None
-        """The current part's receiver; None between parts, and once the part was refused."""
+        self._parts = 0
+        self._is_file = False
+        """Whether the current part has the media type of a file."""
         self._head = b""
 
     async def handle(self, event: multipart.Event) -> None:
@@ -131,50 +128,33 @@ class FileStorage:
         Raises:
             LocalFault: there are too many parts.
         """
-        try:
-            match event:
-                case multipart.PartBegins(media_type):
-                    self._begin(media_type)
-                case multipart.PartData(data):
-                    if len(self._head) < HEAD_BYTES:
-                        self._head += data[:HEAD_BYTES]
-                    if self._receiver is not None:
-                        await self._receiver.write(memoryview(data))
-                case multipart.PartEnds():
-                    if self._receiver is not None:
-                        self._report.stored.append(await self._receiver.commit())
-                        self._receiver = None
-        except InstanceNotStored as fault:
-            await self.discard()
-            self._report.fail(STORE_STATUSES[fault.why], refusal_comment(fault), *self._uids())
+        match event:
+            case multipart.PartBegins(media_type):
+                self._begin(media_type)
+            case multipart.PartData(data) if self._is_file:
+                if len(self._head) < HEAD_BYTES:
+                    self._head += data[:HEAD_BYTES]
+                await self._batch.write(data)
+            case multipart.PartEnds() if self._is_file:
+                await self._batch.end_file(partial(self._report.add, _uids(self._head)))
 
     def _begin(self, media_type: str) -> None:
-        if len(self._report.stored) + len(self._report.failed) >= MAX_STORED_PARTS:
+        self._parts += 1
+        if self._parts > MAX_STORED_PARTS:
             raise LocalFault(
                 f"The request has more than {MAX_STORED_PARTS} parts. The first ones are stored.",
                 "Send the others in further requests.",
             )
         self._head = b""
-        if media_type in ("", DICOM, "application/octet-stream"):
-            self._receiver = self._node.receive_from_client(self._source, self._study_uid)
-        else:
+        self._is_file = media_type in ("", DICOM, "application/octet-stream")
+        if not self._is_file:
             self._report.fail(STORE_CANNOT_UNDERSTAND, f"A part is {media_type}, not {DICOM}.")
 
-    def _uids(self) -> tuple[str, str]:
-        """SOP Class UID and SOP Instance UID of the current file, if it has them."""
-        try:
-            meta = read_file_meta(self._head, whole=True)
-        except Refused:  # it is not a DICOM file
-            meta = None
-        return (meta.media_class, meta.media_uid) if meta else ("", "")
 
-    async def finish(self) -> None:
-        """Do nothing: each file is stored when it ends."""
-
-    async def discard(self) -> None:
-        """Remove the data written so far for an incomplete file."""
-        receiver = self._receiver
-        self._receiver = None
-        if receiver is not None:
-            async with receiver:
-                pass  # leaving the context discards it
+def _uids(head: bytes) -> tuple[str, str]:
+    """SOP Class UID and SOP Instance UID of a file that begins like this, if it has them."""
+    try:
+        meta = read_file_meta(head, whole=True)
+    except Refused:  # it is not a DICOM file
+        meta = None
+    return (meta.media_class, meta.media_uid) if meta else ("", "")

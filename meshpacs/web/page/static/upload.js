@@ -15,8 +15,8 @@ const OTHER_FILES = /\.(exe|dll|so|jar|class|inf|ini|ico|txt|html?|css|js|json|x
 const DIRECTORY = /(^|[/\\ ])DICOMDIR\.?(;1)?$/i;
 const SHOWN_PROBLEMS = 50;
 
-/** Files that are sent at the same time. The node makes them durable together. */
-const AT_ONCE = 4;
+/** Requests at the same time: the browser reads the files of one while the node stores those of the other. */
+const AT_ONCE = 2;
 
 let uploading = false;
 
@@ -97,12 +97,19 @@ async function upload(files) {
     await noteMissing(all);
     const waiting = all.values();
     const sendNext = async () => {
+      const batch = [];
       for (const [name, open] of waiting) {
         if (sent.cancelled) return;
         showProgress(sent.done, all.length);
-        await sendFile(name, open, sent);
-        sent.done += 1;
+        const file = await readFile(name, open, sent);
+        if (!file) continue;
+        const bytes = batch.reduce((sum, other) => sum + other.size, file.size);
+        if (bytes > limits.bytes || batch.length === limits.files) await sendFiles(batch.splice(0), sent);
+        batch.push(file);
+        // The first file goes alone, because it mostly leads to a question, and is then sent again.
+        if (!sent.studies.size) await sendFiles(batch.splice(0), sent);
       }
+      await sendFiles(batch, sent);
     };
     await Promise.all(Array.from({ length: AT_ONCE }, sendNext));
   } catch (error) {
@@ -127,22 +134,46 @@ async function noteMissing(all) {
   }
 }
 
-async function sendFile(name, open, sent) {
-  let reply;
+/** A file to send, or nothing if it has its result. One that shares a request is read first, so that it cannot break that off. */
+async function readFile(name, open, sent) {
   try {
-    const file = OTHER_FILES.test(name) || DIRECTORY.test(name) ? null : await open();
-    reply = file ? {} : { result: "skipped" };
-    while (!reply.result) {
+    if (!OTHER_FILES.test(name) && !DIRECTORY.test(name)) {
+      const file = await open();
+      return { name, size: file.size, content: file.size > limits.bytes ? file : await file.arrayBuffer() };
+    }
+    count(name, { result: "skipped" }, sent);
+  } catch (error) {
+    count(name, failure(error), sent);
+  }
+  return null;
+}
+
+/** Send files in one request. The node stops at a file that needs an answer; the rest is then sent again. */
+async function sendFiles(files, sent) {
+  try {
+    while (files.length && !sent.cancelled) {
       const known = sent.answers.length;
       const latest = sent.answers.slice(-100); // the node remembers no more, and addresses have a limit
-      reply = await send(`file?answers=${latest}`, file);
-      if (!reply.result) await answered(reply, known, sent);
+      const body = new Blob(files.map((file) => file.content));
+      const replies = await send(`files?sizes=${files.map((file) => file.size)}&answers=${latest}`, body);
+      for (const reply of replies.files) {
+        if (reply.result) count(files.shift().name, reply, sent);
+        else await answered(reply, known, sent);
+      }
     }
   } catch (error) {
     if (!error.message) throw error; // the user has cancelled
-    const isRefused = error instanceof Refusal || error instanceof BadZip;
-    reply = isRefused ? { result: "refused", words: error.message } : { result: "unsent", words: texts.not_sent };
+    for (const { name } of files) count(name, failure(error), sent);
   }
+}
+
+function failure(error) {
+  const isRefused = error instanceof Refusal || error instanceof BadZip;
+  return isRefused ? { result: "refused", words: error.message } : { result: "unsent", words: texts.not_sent };
+}
+
+function count(name, reply, sent) {
+  sent.done += 1;
   sent[reply.result] += 1;
   if (reply.study) sent.studies.set(reply.study, reply.title);
   if (["refused", "unsent"].includes(reply.result)) note(`${name}: ${reply.words}`, "bad");
