@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 from io import BytesIO
 from pathlib import Path
 from secrets import token_hex
-from threading import Lock
+from threading import Event, Lock
 from urllib.parse import urlencode
 from zipfile import ZipFile
 
@@ -24,6 +24,7 @@ from benchmarks.web_client import FILES, FRAMES, JSON, Server
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, VERIFICATION
 from meshpacs.dicom.protocol.messages import EchoRequest, StoreRequest
 from meshpacs.node.core.home import Home
+from meshpacs.web.page.studies.upload import BATCH_LIMITS
 from meshpacs.web.users import UserRole, add_user
 from testbed import dicom_clients
 from testbed.dicom_clients import LARGE_PDUS, NODELAY, association
@@ -35,8 +36,8 @@ USER, PASSWORD = "staff", "only for this benchmark"
 DECODED = f'multipart/related; type="application/dicom"; transfer-syntax={EXPLICIT_LITTLE}'
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 
-UPLOADS_AT_ONCE = 4
-"""As in the page's upload.js. Orthanc gets as many."""
+PAGE_AT_ONCE, ORTHANC_AT_ONCE = 2, 4
+"""Requests of an upload at the same time: as in upload.js, and with one file each for Orthanc."""
 
 THUMBNAIL_SIDE = 200
 
@@ -292,14 +293,15 @@ class Turn:
     def page_upload(self) -> None:
         """Upload a folder in a browser."""
         send = _page_sender(self.side.session) if self.side.node else _post_instances
+        at_once = PAGE_AT_ONCE if self.side.node else ORTHANC_AT_ONCE
         waiting = iter(self.sample.files)
 
         def send_waiting(_: int) -> None:
             with closing(self.side.web.connect()) as connection:
                 send(connection, waiting)
 
-        with self.timed, ThreadPoolExecutor(UPLOADS_AT_ONCE) as pool:
-            list(pool.map(send_waiting, range(UPLOADS_AT_ONCE)))
+        with self.timed, ThreadPoolExecutor(at_once) as pool:
+            list(pool.map(send_waiting, range(at_once)))
 
     def python_store(self) -> None:
         """Store a folder from a script."""
@@ -340,18 +342,31 @@ class Turn:
 def _page_sender(session: Mapping[str, str]) -> Callable[[HTTPConnection, Iterator[Path]], None]:
     """Sends the requests of upload.js. The user says at once that the patient is ours."""
     answers: list[str] = []
-    asking = Lock()
+    asking, has_stored = Lock(), Event()
 
-    def send(connection: HTTPConnection, files: Iterator[Path]) -> None:
-        for file in files:
-            while True:
-                path = f"/upload/file?answers={','.join(answers)}"
-                reply = json.loads(_send(connection, path, file.read_bytes(), session))
+    def empty(connection: HTTPConnection, batch: list[bytes]) -> None:
+        while batch:
+            sizes = ",".join(str(len(content)) for content in batch)
+            path = f"/upload/files?sizes={sizes}&answers={','.join(answers)}"
+            for reply in json.loads(_send(connection, path, b"".join(batch), session))["files"]:
                 if "result" in reply:
-                    break
+                    del batch[0]
+                    has_stored.set()
+                    continue
                 with asking:
                     if not answers:
                         answers.append(_answer(connection, reply, session))
+
+    def send(connection: HTTPConnection, files: Iterator[Path]) -> None:
+        batch: list[bytes] = []
+        for content in map(Path.read_bytes, files):
+            size = sum(map(len, batch)) + len(content)
+            if size > BATCH_LIMITS["bytes"] or len(batch) == BATCH_LIMITS["files"]:
+                empty(connection, batch)
+            batch.append(content)
+            if not has_stored.is_set():
+                empty(connection, batch)
+        empty(connection, batch)
 
     return send
 
