@@ -76,6 +76,20 @@ HUGE_PAGES = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1"}
 """Makes glibc ask for huge pages, which saves a mammogram thousands of page faults."""
 
 
+class AheadMemory:
+    """Counts the bytes of data sets that are decoded before their turn."""
+
+    def __init__(self) -> None:
+        self.free_bytes = limits.DECODED_AHEAD_BYTES
+
+    def take(self, size_bytes: int) -> bool:
+        """Reserve these bytes if they are free. Nobody waits for them."""
+        if size_bytes > self.free_bytes:
+            return False
+        self.free_bytes -= size_bytes
+        return True
+
+
 class Transcoder:
     """Converts instances to other transfer syntaxes, for one node."""
 
@@ -83,6 +97,7 @@ class Transcoder:
         """`decoders` convert instances with compressed pixels."""
         self._decoders = decoders
         self._conversions = trio.CapacityLimiter(MAX_CONVERSIONS)
+        self.ahead_memory = AheadMemory()
         self._renderings = trio.CapacityLimiter(limits.MAX_DECODERS)
         # A thread may outlive its conversion, so threads have a limit of their own.
         self._threads = trio.CapacityLimiter(MAX_CONVERSIONS)

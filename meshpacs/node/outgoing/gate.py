@@ -53,7 +53,7 @@ from meshpacs.query.same_person import Demographics
 from meshpacs.transcoding.relabelling import Label
 from meshpacs.transcoding.transfer_syntax import PIXEL_DATA
 from meshpacs.transcoding.value_digest import EMPTY, value_digests
-from meshpacs.transcoding.worker_pool import Transcoder
+from meshpacs.transcoding.worker_pool import AheadMemory, Transcoder
 
 
 class LocalUser(Frozen):
@@ -455,6 +455,10 @@ class OpenStudy:
         read = partial(self._contents.read_corrected, entry.content, correction, labels)
         async with self._transcoder.converted(entry, syntax, read) as data:
             yield data
+
+    @property
+    def ahead_memory(self) -> AheadMemory:
+        return self._transcoder.ahead_memory
 
     def series_metadata(self, series_uid: str) -> SeriesMetadata:
         """The corrected metadata of a series; without instances if it is not here."""

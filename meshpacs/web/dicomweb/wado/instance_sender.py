@@ -3,10 +3,12 @@
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from itertools import chain
+from math import inf
 
+import trio
 from starlette.requests import Request
 
-from meshpacs.common.errors import MeshError, Unavailable
+from meshpacs.common.errors import MeshError, Unavailable, ungrouped
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import LEAF_BYTES
 from meshpacs.common.logger import log
@@ -24,6 +26,9 @@ BATCH_PIECES = 512
 
 BATCH_BYTES = 4 * LEAF_BYTES
 """Bytes of converted or corrected instances that may wait in memory."""
+
+BATCH_S = 0.02
+"""Time after a batch in which further conversions join the next one, which saves thread switches."""
 
 
 class InstanceSender:
@@ -60,6 +65,7 @@ class InstanceSender:
         """Headers of the response; known once the first instance is in the batch."""
         self._batch: list[Piece] = []
         self._batch_bytes = 0
+        self._next_batch_s = -inf
         self._failed = 0
         """Instances that could not be converted after the response had begun."""
 
@@ -69,7 +75,12 @@ class InstanceSender:
         Raises:
             MeshError: one cannot be sent.
         """
-        await self._send_all(chosen)
+        with ungrouped():
+            async with trio.open_nursery() as nursery:
+                if any(syntax != entry.transfer_syntax for entry, syntax in chosen.items()):
+                    nursery.start_soon(self._source.read_ahead)
+                await self._send_all(chosen)
+                nursery.cancel_scope.cancel()
         if self._failed or not self._reply.started:
             raise Unavailable(
                 f"Instances that could not be converted: {self._failed or self._left_out}.",
@@ -113,7 +124,7 @@ class InstanceSender:
         as missing from a multipart response, or the request fails.
         """
         is_converted = syntax != entry.transfer_syntax
-        if is_converted:  # conversions take long
+        if is_converted and trio.current_time() >= self._next_batch_s:  # it may take long
             await self._flush()
         async with AsyncExitStack() as stack:
             try:
@@ -152,6 +163,7 @@ class InstanceSender:
         batch = self._batch
         self._batch = []
         self._batch_bytes = 0
+        self._next_batch_s = trio.current_time() + BATCH_S
         size = sum(map(piece_size, batch))
         blocks = self._source.blocks(batch)
         if not self._reply.started:
