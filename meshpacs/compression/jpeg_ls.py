@@ -1,4 +1,4 @@
-"""Encodes chunks with JPEG-LS (ITU-T T.87), by GDCM's CharLS. Only `worker.py` runs this.
+"""Encodes chunks with JPEG-LS (ITU-T T.87), by CharLS. Only `worker.py` runs this.
 
 The layout of the pixels is estimated from the bytes, since only an instance's first chunk has a
 header, and headers can be wrong. A wrong estimate costs size, and never changes a byte.
@@ -10,13 +10,13 @@ against the chunk's size, so that no stream can announce a larger image.
 import struct
 from typing import Any, NamedTuple
 
-import gdcm
 import numpy as np
+from imagecodecs import JpeglsError, jpegls_decode, jpegls_encode
 from numpy.fft import irfft, rfft
 from numpy.typing import NDArray
 
 from meshpacs.compression.codecs import Undecodable, compress, decompress
-from meshpacs.transcoding.gdcm_plugin import encapsulated
+from meshpacs.transcoding.stream_headers import END
 
 HEAD = struct.Struct(">IHHBBIB")
 """The `Layout`, the length of the scan, and the codec of the other bytes, which follow the scan."""
@@ -135,45 +135,24 @@ def _bits(values: NDArray[Any], distance: int) -> float:
     return float(np.log2(1 + 2 * np.abs(errors)).mean())
 
 
-# ---------------------------------------------------------------- GDCM
+# ---------------------------------------------------------------- CharLS
 
 
 def _scan(layout: Layout, planes: bytes) -> bytes:
-    owner = gdcm.ImageWriter()  # GDCM counts references to an image, so Python must not own it
-    image = owner.GetImage()
-    _describe(image, layout, gdcm.TransferSyntax.ExplicitVRLittleEndian)
-    pixels = gdcm.DataElement(gdcm.Tag(0x7FE0, 0x0010))
-    pixels.SetByteStringValue(planes)
-    image.SetDataElement(pixels)
-    encoder = gdcm.ImageChangeTransferSyntax()
-    encoder.SetTransferSyntax(gdcm.TransferSyntax(gdcm.TransferSyntax.JPEGLSLossless))
-    encoder.SetInput(image)
-    if not encoder.Change():
+    values = np.frombuffer(planes, f"<u{layout.value_bytes}").reshape(-1, layout.columns)
+    try:
+        return bytes(jpegls_encode(values)).partition(START_OF_SCAN)[2]
+    except JpeglsError:  # noise grows beyond the encoder's buffer
         return b""
-    fragment = encoder.GetOutput().GetDataElement().GetSequenceOfFragments().GetFragment(0)
-    return _as_bytes(fragment.GetByteValue().GetBuffer()).partition(START_OF_SCAN)[2]
 
 
 def _planes(layout: Layout, scan: bytes) -> bytes:
+    if END not in scan:  # CharLS would take seconds to find that out
+        raise Undecodable
     size = struct.pack(">BHH", 8 * layout.value_bytes, layout.rows * layout.samples, layout.columns)
     frame = b"\xff\xd8\xff\xf7\x00\x0b" + size + b"\x01\x01\x11\x00"
     parameters = PARAMETERS_16_BITS if layout.value_bytes == 2 else b""
-    image = gdcm.Image()
-    _describe(image, layout, gdcm.TransferSyntax.JPEGLSLossless)
-    image.SetDataElement(encapsulated(gdcm, frame + parameters + START_OF_SCAN + scan))
-    return _as_bytes(image.GetBuffer() or "")
-
-
-def _describe(image: Any, layout: Layout, syntax: int) -> None:
-    bits = 8 * layout.value_bytes
-    grey = gdcm.PhotometricInterpretation.MONOCHROME2
-    image.SetNumberOfDimensions(2)
-    image.SetDimensions((layout.columns, layout.rows * layout.samples, 1))
-    image.SetPhotometricInterpretation(gdcm.PhotometricInterpretation(grey))
-    image.SetPixelFormat(gdcm.PixelFormat(1, bits, bits, bits - 1, 0))
-    image.SetTransferSyntax(gdcm.TransferSyntax(syntax))
-
-
-def _as_bytes(text: str) -> bytes:
-    """Convert a result of GDCM's Python binding, which returns bytes as text."""
-    return text.encode("utf-8", "surrogateescape")
+    try:
+        return jpegls_decode(frame + parameters + START_OF_SCAN + scan).tobytes()
+    except JpeglsError as error:
+        raise Undecodable from error

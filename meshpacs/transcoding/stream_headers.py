@@ -15,12 +15,18 @@ EITHER_WAVELET = frozenset(uids.SYNTAX_KEYWORDS[keyword] for keyword in ("JPEG20
 
 NEAR_LOSSLESS = uids.SYNTAX_KEYWORDS["JPEGLSNearLossless"]
 
+MAYBE_LOSSY = LOSSY_JPEG | EITHER_WAVELET | {NEAR_LOSSLESS}
+
 CODESTREAM = b"\xff\x4f\xff\x51"
 """The first bytes of a JPEG 2000 codestream: SOC and SIZ."""
 
-# Marker segments: COD of JPEG 2000; SOS, APP0 and APP14 of JPEG.
+END = b"\xff\xd9"
+"""The marker at the end of a JPEG stream."""
+
+# Marker segments: COD of JPEG 2000; SOS, DRI, APP0 and APP14 of JPEG.
 CODING_STYLE = 0x52
 SCAN = 0xDA
+RESTART_INTERVAL = 0xDD
 JFIF = 0xE0
 ADOBE = 0xEE
 
@@ -106,16 +112,21 @@ def is_lossy(frame: bytes, syntax: str) -> bool:
 
 def segment(frame: bytes, marker: int) -> bytes:
     """Content of the first marker segment of this kind; empty if there is none."""
+    return frame[find_segment(frame, marker)]
+
+
+def find_segment(frame: bytes, marker: int) -> slice:
+    """The position of `segment`."""
     at = 2  # after the marker that begins the frame
     for _ in range(MAX_SEGMENTS):
         head = frame[at : at + 4]
         if len(head) < 4 or head[0] != 0xFF:
-            return b""
+            break
         if head[1] == 0xFF:  # a fill byte
             at += 1
             continue
         found, size = struct.unpack(">xBH", head)
         if found == marker:
-            return frame[at + 4 : at + 2 + size]
+            return slice(at + 4, at + 2 + size)
         at += 2 + size
-    return b""
+    return slice(0, 0)

@@ -38,6 +38,7 @@ from meshpacs.transcoding.stream_headers import (
     JPEG_LS,
     LOSSLESS,
     LOSSY_JPEG,
+    MAYBE_LOSSY,
     StreamHeader,
     is_lossy,
     jpeg_2000_header,
@@ -99,21 +100,19 @@ def deflate(data: bytes | bytearray) -> bytes:
 
 # ---------------------------------------------------------------- compressed pixels
 
-MODULES = ("numpy", "gdcm", "pylibjpeg", "openjpeg", "rle")
+MODULES = ("numpy", "imagecodecs", "pylibjpeg", "openjpeg", "rle")
 """The modules that the extra `meshpacs[pixel]` installs."""
 
-GDCM = "meshpacs"
-"""The name under which pydicom knows the plugin in `gdcm_plugin.py`."""
+JPEG_PLUGIN = "meshpacs"
+"""The name under which pydicom knows the plugin in `jpeg_plugin.py`."""
 
 PLUGINS = {
-    syntax: GDCM if syntax in uids.JPEGS else "pylibjpeg"
+    syntax: JPEG_PLUGIN if syntax in uids.JPEGS else "pylibjpeg"
     for syntax in sorted(uids.DECODABLE_SYNTAXES)
 }
 """The decoder of each transfer syntax. Of pylibjpeg's plugins the GPL one is not used."""
 
 PIXEL_DATA = 0x7FE00010
-PIXEL_GROUPS = frozenset({0x0028, 0x7FE0})
-"""Groups of the attributes that describe pixels."""
 
 OVERLAY_BITS = tuple(group << 16 | 0x0102 for group in range(0x6000, 0x6020, 2))
 """Overlay Bit Position of each overlay. It is 0 unless the overlay is within the pixels."""
@@ -128,6 +127,9 @@ NUMBER_OF_FRAMES = 0x00280008
 LOSSY_IMAGE_COMPRESSION = 0x00282110
 OFFSET_TABLES = (0x7FE00001, 0x7FE00002, 0x7FE00003)
 """Extended Offset Table, its lengths, and the total length of encapsulated pixels."""
+
+FOR_DECODERS = frozenset({*range(0x00280002, 0x00280104), *OFFSET_TABLES, *OVERLAY_BITS})
+"""The attributes that decoding needs: Samples per Pixel to Pixel Representation, and others."""
 
 NOT_AS_DESCRIBED = "they are damaged, or are not what the attributes of the image say."
 
@@ -167,8 +169,9 @@ def decode(
         reader = ElementReader(data, source)
         for image in _compressed_images(reader, reader.elements(), 0):
             item = image.parse()
-            item.NumberOfFrames = _frame_count(item)
-            lossy = not image.start and is_lossy(_first_frame(item), source)
+            lossy = (
+                not image.start and source in MAYBE_LOSSY and is_lossy(_first_frame(item), source)
+            )
             changes[image.start] = _decode_pixels(item, source, check)
             if lossy:
                 changes[0][LOSSY_IMAGE_COMPRESSION] = b"CS", b"01"
@@ -192,10 +195,10 @@ def decode_frame(data: bytes, source: str, check: CheckSize = check_size) -> byt
     with _decoder_errors(source):
         reader = ElementReader(data, source)
         item = next(_compressed_images(reader, reader.elements(), 0)).parse()
+        complete_description(item)
         check(size := _frame_size(item))
         described = item.PhotometricInterpretation
         bits = item.BitsAllocated
-        item.NumberOfFrames = _frame_count(item)
         decoder, options = frame_decoder(item, source)
         if described.startswith("YBR_FULL"):
             options |= {"raw": True, "as_rgb": False}
@@ -260,7 +263,10 @@ class _Image(Frozen):
 
         head = element_header(PIXEL_DATA, UNDEFINED, b"OB")
         whole = io.BytesIO(b"".join((self.elements, head, self.pixels)))
-        return read_dataset(whole, is_implicit_VR=False, is_little_endian=True)
+        item = read_dataset(whole, is_implicit_VR=False, is_little_endian=True)
+        if NUMBER_OF_FRAMES in item:
+            item.NumberOfFrames = _frame_count(item)  # pydicom is less tolerant
+        return item
 
 
 def _compressed_images(
@@ -279,7 +285,7 @@ def _compressed_images(
             first = reader.at
             reader.skip(element)
             yield _Image(start, b"".join(beside), reader.read_since(first))
-        elif element.tag >> 16 in PIXEL_GROUPS or element.tag in OVERLAY_BITS:
+        elif element.tag in FOR_DECODERS:
             vr = element.vr.decode("ascii") or vr_of(element.tag)
             beside.append(write_element(element.tag, vr, bytes(element.value), explicit=True))
 
@@ -322,8 +328,8 @@ def _decode_pixels(item: "Dataset", source: str, check: CheckSize) -> dict[int, 
     for number, frame in enumerate(_frames(item, decoder, options), 1):
         if number > count:
             raise Refused(Reason.MALFORMED, f"It has more than its {count} frames.")
-        native = _in_allocated_bits(frame, bits, size, number).tobytes()
-        pixels[size * (number - 1) : size * number] = native
+        native = _in_allocated_bits(frame, bits, size, number)
+        memoryview(pixels)[size * (number - 1) : size * number] = native.ravel().view("u1")
         fits = fits and has_at_most(frame, described["BitsStored"], source)
     if number != count:
         raise Refused(Reason.TRUNCATED, f"It has {number} of its {count} frames.")
@@ -353,8 +359,7 @@ def has_at_most(frame: Any, bits: int, source: str) -> bool:
 
 
 def _frame_size(item: "Dataset") -> int:
-    """Bytes of a decoded frame. Completes the item's description."""
-    complete_description(item)
+    """Bytes of a decoded frame, by a complete description."""
     bits = item.BitsAllocated
     if bits not in (8, 16, 32):
         raise Refused(Reason.MALFORMED, f"Bits Allocated of {bits} are not decoded.")
@@ -381,9 +386,9 @@ def _frames(item: "Dataset", decoder: "Decoder", options: dict[str, Any]) -> Ite
         interpretation = str(properties["photometric_interpretation"])
         yield frame
     # Decoders give chroma in full resolution, even where the codec has halved it.
-    item.PhotometricInterpretation = (
-        "YBR_FULL" if interpretation == "YBR_FULL_422" else interpretation
-    )
+    interpretation = "YBR_FULL" if interpretation == "YBR_FULL_422" else interpretation
+    if interpretation != item.PhotometricInterpretation:
+        item.PhotometricInterpretation = interpretation
 
 
 def frame_decoder(item: "Dataset", source: str) -> tuple["Decoder", dict[str, Any]]:
@@ -396,8 +401,8 @@ def frame_decoder(item: "Dataset", source: str) -> tuple["Decoder", dict[str, An
 
     decoder = get_decoder(UID(source))
     plugin = PLUGINS.get(source, "")
-    if plugin == GDCM and GDCM not in decoder.available_plugins:
-        decoder.add_plugin(GDCM, ("meshpacs.transcoding.gdcm_plugin", "decode_frame"))
+    if plugin == JPEG_PLUGIN and plugin not in decoder.available_plugins:
+        decoder.add_plugin(plugin, ("meshpacs.transcoding.jpeg_plugin", "decode_frame"))
     lossy_jpeg = source in LOSSY_JPEG
     return decoder, {
         "raw": not lossy_jpeg,
@@ -442,15 +447,17 @@ def _follow_bits(item: "Dataset", stream: StreamHeader) -> dict[str, int]:
     usual, and if an overlay is in the unused bits. Unsigned JPEG 2000 with all stored bits keeps
     Pixel Representation: its encoder was given the bits of signed values.
     """
-    has_overlay = any(tag in item and item[tag].value for tag in OVERLAY_BITS)
+    has_overlay = any(item[tag].value for tag in item.keys() & OVERLAY_BITS)
     has_all_bits = stream.marker == LOSSLESS or has_overlay
     if stream.bits > (item.BitsAllocated if has_all_bits else item.BitsStored):
         item.BitsStored = stream.bits
         item.HighBit = stream.bits - 1
         if stream.bits > item.BitsAllocated:
             item.BitsAllocated = 16 if stream.bits <= 16 else 32
-    elif stream.bits <= item.BitsStored and "HighBit" in item:  # its values begin at bit 0
-        item.HighBit = item.BitsStored - 1
+    elif (
+        stream.bits <= (stored := item.BitsStored) and item.get("HighBit", stored - 1) != stored - 1
+    ):
+        item.HighBit = stored - 1  # its values begin at bit 0
     if stream.is_signed:
         item.PixelRepresentation = 1
     if not stream.marker:
@@ -461,5 +468,5 @@ def _follow_bits(item: "Dataset", stream: StreamHeader) -> dict[str, int]:
     if stream.bits == 8 < item.BitsAllocated:
         is_signed = item.PixelRepresentation and item.BitsStored <= 8
         return {"bits_allocated": 8, "bits_stored": 8, "pixel_representation": int(is_signed)}
-    # GDCM clears the bits above Bits Stored, so that must cover all bits of the stream.
-    return {"bits_stored": max(stream.bits, item.BitsStored)}
+    # The sign is that of the stream's highest bit, if it has more bits than are stored.
+    return {"bits_stored": max(stream.bits, item.BitsStored), "correct_unused_bits": True}

@@ -51,10 +51,9 @@ NICE = 5
 """The niceness of this process: a lower priority than the node's."""
 
 LATE_IMPORTS = (
-    "meshpacs.transcoding.gdcm_plugin",
+    "meshpacs.transcoding.jpeg_plugin",
     "pydicom.encaps",
     "pydicom.filereader",
-    "pydicom.pixels.decoders.gdcm",
     "pydicom.pixels.decoders.pylibjpeg",
     "pydicom.pixels.decoders.rle",
 )

@@ -56,3 +56,11 @@ def test_a_layout_of_another_size_never_reaches_the_decoder(
     for hostile in (head + data[HEAD.size :], data[:5], data[:-1], data + b"more"):
         with pytest.raises(Undecodable):
             decode(hostile, len(chunk))
+
+
+def test_a_scan_without_its_end_never_reaches_the_decoder(monkeypatch: pytest.MonkeyPatch) -> None:
+    chunk = pixels(64, 64)
+    data = encode(chunk).replace(b"\xff\xd9", b"\0\0")
+    monkeypatch.delattr(jpeg_ls, "jpegls_decode")
+    with pytest.raises(Undecodable):
+        decode(data, len(chunk))

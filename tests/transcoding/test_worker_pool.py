@@ -121,7 +121,7 @@ async def test_nothing_is_imported_from_the_current_folder(
 ) -> None:
     """It may be a medium of unknown origin."""
     monkeypatch.chdir(tmp_path)
-    for name in ("gdcm", "numpy", "pydicom", "meshpacs"):
+    for name in ("imagecodecs", "numpy", "pydicom", "meshpacs"):
         (tmp_path / f"{name}.py").write_text(f"open({name!r}, 'w').close()")
     data = data_set(find("MR_small_RLE.dcm"))
     async with closing(DecoderPool()) as decoders:

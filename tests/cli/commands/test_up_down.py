@@ -339,7 +339,8 @@ def test_a_node_loads_no_codec_and_its_workers_decode(home: Path) -> None:
         with urllib.request.urlopen(request) as response:
             assert pydicom.dcmread(TEST_FILES / "MR_small.dcm").PixelData in response.read()
         loaded = Path(f"/proc/{node.process.pid}/maps").read_text()
-        assert not [name for name in ("/numpy/", "/PIL/", "gdcm", "openjpeg") if name in loaded]
+        libraries = "/numpy/", "/PIL/", "gdcm", "imagecodecs", "openjpeg"
+        assert not [name for name in libraries if name in loaded]
 
 
 @pytest.mark.expensive
