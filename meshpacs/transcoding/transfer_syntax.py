@@ -114,7 +114,7 @@ PLUGINS = {
 
 PIXEL_DATA = 0x7FE00010
 
-OVERLAY_BITS = tuple(group << 16 | 0x0102 for group in range(0x6000, 0x6020, 2))
+OVERLAY_BITS = frozenset(group << 16 | 0x0102 for group in range(0x6000, 0x6020, 2))
 """Overlay Bit Position of each overlay. It is 0 unless the overlay is within the pixels."""
 
 FORMAT = {

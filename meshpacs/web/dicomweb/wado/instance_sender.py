@@ -28,7 +28,7 @@ BATCH_BYTES = 4 * LEAF_BYTES
 """Bytes of converted or corrected instances that may wait in memory."""
 
 BATCH_S = 0.02
-"""Time after a batch in which further conversions join the next one, which saves thread switches."""
+"""Time after a batch in which further conversions join the next one, to save thread switches."""
 
 
 class InstanceSender:
