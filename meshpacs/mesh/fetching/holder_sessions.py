@@ -184,7 +184,8 @@ class HolderSessions:
             await trio.sleep(SAMPLE_S)
             for holder, session in self._open_sessions.items():
                 size = session.take_new_bytes()
-                if plan.is_sending(holder):
+                has_woken = size > 0 and session.speed.bytes_s == 0  # it may be idle again
+                if plan.is_sending(holder) or has_woken:
                     session.speed.add(size, trio.current_time() - began_s)
             self._report_speeds(plan)
             self._request_more()

@@ -69,6 +69,27 @@ async def test_the_leaves_of_a_frozen_holder_come_from_the_other(tmp_path, is_pr
         assert (failed, carl.blamed) == ([], [])
 
 
+async def test_a_holder_that_wakes_up_takes_over_from_a_frozen_one(tmp_path, monkeypatch):
+    async with fetch_nodes(tmp_path, "anna", "bert", "carl") as (anna, bert, carl):
+        anna.take(instance(1, size=2 * LEAF_BYTES))
+        await bert.fetch()
+        both_are_silent = trio.Event()
+        note_speeds = FetchPlan.note_speeds
+
+        def wake_bert(plan, speeds):
+            note_speeds(plan, speeds)
+            if speeds == {anna.node: 0, bert.node: 0}:
+                both_are_silent.set()
+
+        monkeypatch.setattr(FetchPlan, "note_speeds", wake_bert)
+        monkeypatch.setattr(holder_sessions, "SAMPLE_S", 0.1)  # its leaves come within one sample
+        hold_chunks(anna, until=trio.Event())
+        hold_chunks(bert, until=both_are_silent)
+        failed = failures_of(carl)
+        done = await carl.fetch()
+        assert (done.from_members, failed) == ({bert.node: 1}, [])
+
+
 async def test_an_idle_holder_is_dialled_anew_and_has_not_failed(tmp_path, monkeypatch):
     async with fetch_nodes(tmp_path, "anna", "bert", "carl") as (anna, bert, carl):
         anna.take(instance(1))
