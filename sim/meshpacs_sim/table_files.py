@@ -22,6 +22,9 @@ from meshpacs.common.text_files import text_lines
 MAX_TITLE_ROWS = 50
 """Maximum rows above the names of the columns."""
 
+NOT_MEASURED = frozenset({"", "-", "?", "nan", "na", "n/a", "#n/a", "null", "none", "inf"})
+"""Words that files have instead of a measured value, in lower case."""
+
 Row = tuple[int, list[str]]
 """Number of the line, and cells without surrounding spaces."""
 
@@ -41,11 +44,15 @@ def number_rows(
     Raises:
         LocalFault: the file cannot be read, is no text, or has a longer line.
     """
-    for number, text in _lines(file, longest, on_comment):
-        cells = text.split()
-        if ";" in text or "," in text or '"' in text or "\t" in text:
-            cells = _split(text, _separator(text))
-        yield number, cells
+    for number, text in table_lines(file, longest, on_comment):
+        yield number, number_cells(text)
+
+
+def number_cells(text: str) -> list[str]:
+    """The cells of a line of numbers, whatever separates them."""
+    if ";" in text or "," in text or '"' in text or "\t" in text:
+        return split_cells(text, _separator(text))
+    return text.split()
 
 
 def named_rows(
@@ -63,16 +70,16 @@ def named_rows(
     separator: str | None = ""
     first = ""
     titles = 0
-    for number, text in _lines(file, longest, on_comment):
+    for number, text in table_lines(file, longest, on_comment):
         if places:
-            cells = _split(text, separator)
+            cells = split_cells(text, separator)
             cells += [""] * (max(places.values()) + 1 - len(cells))
             yield number, {name: cells[place] for name, place in places.items()}
             continue
         first = first or f"{text.strip()!r} in line {number}"
         titles += 1
         for separator in (*_SEPARATORS, None):
-            names = [_name(cell) for cell in _split(text, separator)]
+            names = [column_name(cell) for cell in split_cells(text, separator)]
             if set(columns) <= set(names):
                 places = {name: names.index(name) for name in columns}
                 break
@@ -124,10 +131,14 @@ _THOUSANDS = re.compile(r"[-+]?[0-9]{1,3}(?:[.,'’\s][0-9]{3})+")
 _POWER = re.compile(r"([-+]?[0-9])(?:[.,]([0-9]{1,20}))?[eE]\+?([0-9]{1,3})")
 
 
-def _lines(
-    file: Path, longest: int, on_comment: Callable[[str], None]
+def table_lines(
+    file: Path, longest: int, on_comment: Callable[[str], None] = lambda _: None
 ) -> Iterator[tuple[int, str]]:
-    """The lines that are not empty, each with its number, without comments."""
+    """The lines that are not empty, each with its number, without comments.
+
+    Raises:
+        LocalFault: the file cannot be read, is no text, or has a line longer than `longest`.
+    """
     number = 0
     try:
         with _opened(file) as raw, text_lines(raw, str(file)) as text:
@@ -138,11 +149,33 @@ def _lines(
                         f"{file}, line {number}: has more than {longest:,} characters.",
                         "Name another file.",
                     )
-                if "#" in line and (comment := _COMMENT.search(line)):
+                if ("#" in line or line[0] == "%") and (comment := _comment_in(line)):
                     on_comment(line[comment.end() :].strip(' \t\r\n,;"'))
                     line = line[: comment.start()]
                 if line.strip(' \t\r\n,;"') and not _is_separator_note(number, line):
                     yield number, line.rstrip("\r\n")
+    except (OSError, EOFError, zlib.error) as error:
+        raise LocalFault(f"{file} cannot be read: {error}.") from error
+
+
+def _comment_in(line: str) -> re.Match[str] | None:
+    """The start of a line's comment. Within a quoted cell, `#` begins one only at its start."""
+    for found in _COMMENT.finditer(line):
+        before = line[: found.start()]
+        if before.count('"') % 2 == 0 or not before.rpartition('"')[2].strip():
+            return found
+    return None
+
+
+def file_bytes(file: Path, limit: int) -> bytes:
+    """The first `limit` bytes of a file, unpacked if it is compressed.
+
+    Raises:
+        LocalFault: the file cannot be read.
+    """
+    try:
+        with _opened(file) as raw:
+            return raw.read(limit)
     except (OSError, EOFError, zlib.error) as error:
         raise LocalFault(f"{file} cannot be read: {error}.") from error
 
@@ -168,15 +201,19 @@ def _separator(text: str) -> str | None:
     return "," if "," in text and not _SPACE_BETWEEN_NUMBERS.search(text) else None
 
 
-def _split(text: str, separator: str | None) -> list[str]:
+def split_cells(text: str, separator: str | None) -> list[str]:
+    """The cells of a line, without their quotes. The separator None stands for spaces."""
     if separator is None:
-        return text.split()
+        if '"' not in text:
+            return text.split()
+        text, separator = " ".join(text.split()), " "
     if '"' in text:
-        return [cell.strip() for cell in next(csv.reader([text], delimiter=separator))]
+        cells = next(csv.reader([text], delimiter=separator, skipinitialspace=True))
+        return [cell.strip() for cell in cells]
     return [cell.strip() for cell in text.split(separator)]
 
 
-def _name(cell: str) -> str:
+def column_name(cell: str) -> str:
     """Normalise the name of a column: lower case, with underscores between its words."""
     return "_".join(cell.lower().replace("_", " ").split())
 

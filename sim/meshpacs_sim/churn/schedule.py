@@ -14,10 +14,11 @@ Without the comments the highest node number gives the number of nodes, and the 
 end of the record.
 """
 
+import csv
 import re
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fractions import Fraction
 from functools import partial
@@ -246,16 +247,30 @@ def read_record(path: Path) -> Recorded:
     return Recorded(reader.schedules())
 
 
-def write_record(path: Path, schedules: Sequence[Schedule], numbers: Sequence[int] = ()) -> None:
-    """Write a CSV file, with the nodes' `numbers` if given, and the latest of all horizons."""
-    numbers = numbers or range(len(schedules))
-    with path.open("w", encoding="ascii", newline="\n") as file:
+def read_named_record(path: Path, index_of: Callable[[str], int], size: int) -> Recorded:
+    """Read a CSV file whose nodes have names, of which `index_of` knows `size`.
+
+    Raises:
+        LocalFault: the file cannot be read, or has a wrong line.
+    """
+    reader = _RecordReader(path)
+    for line, cells in named_rows(path, COLUMNS, MAX_LINE, reader.add_comment):
+        reader.add(line, {**cells, "node": str(index_of(cells["node"]))})
+    return Recorded(reader.schedules(size))
+
+
+def write_record(
+    path: Path, schedules: Sequence[Schedule], names: Sequence[int] | Sequence[str] = ()
+) -> None:
+    """Write a CSV file, with the nodes' numbers or `names` if given, and the latest horizon."""
+    names = names or range(len(schedules))
+    nodes = max((name + 1 for name in names if isinstance(name, int)), default=len(names))
+    with path.open("w", encoding="utf-8", newline="\n") as file:
         horizon_us = max((schedule.horizon_us for schedule in schedules), default=0)
-        file.write(
-            f"# nodes: {max(numbers, default=-1) + 1}\n# horizon_us: {horizon_us}\n{HEADER}\n"
-        )
-        for node, schedule in zip(numbers, schedules, strict=True):
-            file.writelines(f"{node},{span.up_us},{span.down_us}\n" for span in schedule.spans)
+        file.write(f"# nodes: {nodes}\n# horizon_us: {horizon_us}\n{HEADER}\n")
+        rows = csv.writer(file, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
+        for node, schedule in zip(names, schedules, strict=True):
+            rows.writerows((node, *span) for span in schedule.spans)
 
 
 class _RecordReader:
@@ -290,9 +305,9 @@ class _RecordReader:
         except ValueError as error:
             raise self._fault(f"{column} {text!r} {error}", line) from None
 
-    def schedules(self) -> tuple[Schedule, ...]:
-        """The schedules of all nodes, after the last line."""
-        nodes = self._comments.get("nodes", max(self._spans, default=-1) + 1)
+    def schedules(self, nodes: int = 0) -> tuple[Schedule, ...]:
+        """The schedules of all nodes, after the last line; by default the file tells how many."""
+        nodes = nodes or self._comments.get("nodes", max(self._spans, default=-1) + 1)
         latest_us = max(
             (span.down_us for spans in self._spans.values() for span, _ in spans), default=0
         )

@@ -41,7 +41,7 @@ COMMANDS = {
 }
 """The file and the help text of each command. A new command is a line here and a function there."""
 
-EXTRA = ("matplotlib", "numba", "numpy", "pyarrow", "scipy")
+EXTRA = ("matplotlib", "networkx", "numba", "numpy", "pyarrow", "scipy")
 """Packages of the extra `sim`."""
 
 

@@ -11,8 +11,8 @@ from meshpacs_sim.churn.models import HOUR
 from meshpacs_sim.churn.schedule import Schedule, schedule, write_record
 from meshpacs_sim.cli import options
 from meshpacs_sim.cli.overrides import SEEDS, grid_with, scenario_with, set_option
+from meshpacs_sim.graphs.edge_lists import write_edge_list
 from meshpacs_sim.graphs.metrics import GraphMetrics, traits_of
-from meshpacs_sim.graphs.snap import write_snap
 from meshpacs_sim.lab.description import UNSET, WIDTH, described, tables
 from meshpacs_sim.lab.grid import Overrides
 from meshpacs_sim.lab.run_inputs import RunInputs
@@ -97,10 +97,10 @@ def graph(scenario: Path, overrides: Overrides, *, degrees: bool, edges: Path | 
     Values of [sweep] are ignored. A million nodes take about ten seconds.
     """
     inputs = RunInputs(scenario_with(scenario, overrides))
+    _warn_of_files(inputs)
     if edges is not None:
-        _warn_of_numbers(inputs)
         with writing(edges, "Name another file."):
-            write_snap(edges, inputs.overlay, inputs.node_numbers)
+            write_edge_list(edges, inputs.overlay, inputs.node_names, inputs.latencies_us)
     traits = traits_of(inputs.overlay, inputs.seed("traits"))
     if degrees:
         click.echo("degree,nodes")
@@ -112,8 +112,8 @@ def graph(scenario: Path, overrides: Overrides, *, degrees: bool, edges: Path | 
         click.echo(f"  {name:<14}{value}")
 
 
-def _warn_of_numbers(inputs: RunInputs) -> None:
-    for warning in inputs.numbering_warnings():
+def _warn_of_files(inputs: RunInputs) -> None:
+    for warning in inputs.file_warnings():
         click.echo(f"warning: {warning}", err=True)
 
 
@@ -169,14 +169,14 @@ def churn(scenario: Path, overrides: Overrides, *, hours: int, record: Path | No
     if inputs.churn is None:
         click.echo("All nodes are always online.")
         return
-    _warn_of_numbers(inputs)
+    _warn_of_files(inputs)
     seed = inputs.seed("world")
     schedules = [schedule(inputs.churn, seed, node, hours * HOUR) for node in range(inputs.size)]
     for name, value in _churn_rows(schedules):
         click.echo(f"  {name:<14}{value}" if value else name)
     if record is not None:
         with writing(record, "Name another file."):
-            write_record(record, schedules, inputs.node_numbers)
+            write_record(record, schedules, inputs.node_names)
 
 
 def _churn_rows(schedules: Sequence[Schedule]) -> Iterator[tuple[str, str]]:

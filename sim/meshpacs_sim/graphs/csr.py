@@ -9,6 +9,7 @@ import numpy.typing as npt
 from meshpacs_sim.graphs.graph import Graph
 
 Bools = npt.NDArray[np.bool_]
+Floats = npt.NDArray[np.float64]
 Int32s = npt.NDArray[np.int32]
 Int64s = npt.NDArray[np.int64]
 

@@ -78,7 +78,9 @@ def _paragraphs(scenario: Scenario) -> Iterator[str]:
     if scenario.lists.clinics:
         yield f"Lists: {_in_words(scenario.lists)}"
     yield f"Churn: {_in_words(scenario.churn)}"
-    yield f"Latency: {_in_words(scenario.roads)}"
+    from_file = isinstance(mesh.topology, Snap) and mesh.topology.latency and not own_overlay
+    others = "That of the file between neighbours. Between other nodes: " if from_file else ""
+    yield f"Latency: {others}{_in_words(scenario.roads)}"
     if not scenario.links.is_ideal:
         yield f"Links: {_in_words(scenario.links)}"
     if scenario.adversaries != NoAdversaries():
@@ -165,7 +167,7 @@ def _in_words(value: Any) -> str:
     text = _summary(type(value))
     values = {field.name: getattr(value, field.name) for field in fields(value)}
     parameters = ", ".join(
-        f"{name} {_short(inner)}" for name, inner in values.items() if inner is not None
+        f"{name} {_short(inner)}" for name, inner in values.items() if inner not in (None, "")
     )
     return f"{text.rstrip('.')} ({parameters})." if parameters else text
 

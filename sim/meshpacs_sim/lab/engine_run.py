@@ -104,7 +104,7 @@ class EngineRun(Observer):
         self._world = World(
             inputs.seed("world"),
             graph,
-            latency=scenario.roads,
+            latency=inputs.roads,
             conditions=None if scenario.links.is_ideal else inputs.links,
             settings=Settings(
                 frozen_overlay=frozen,

@@ -148,7 +148,8 @@ class KernelRun:
             assert isinstance(model, Latency)
             latencies = LatencyRange(model.low_us, model.high_us, model.jitter_us)
         overlay = self._overlay.graph() if self._overlay else inputs.overlay
-        return Scene(inputs.seed("world"), overlay, self._online, inputs.copies, latencies)
+        seed = inputs.seed("world")
+        return Scene(seed, overlay, self._online, inputs.copies, latencies, inputs.latencies_us)
 
 
 def _fill(row: QueryRow, outcomes: Outcomes, index: int, other_nodes: int) -> None:

@@ -83,6 +83,9 @@ LOADS = pa.schema(
 FILE_NODE = pa.field("file_node", pa.int64())
 """A further column of `loads` if an edge list was renumbered: the node's number in that file."""
 
+NAME_SUFFIX = "_name"
+"""If a graph file names its nodes, each column of nodes has a further one with this suffix."""
+
 MESSAGES = pa.schema(
     [
         ("purpose", pa.string()),
@@ -191,9 +194,12 @@ def read(folder: Path, files: Collection[str]) -> Results:
 def _with_further_columns(schema: Any, names: Sequence[str]) -> Any:
     if FILE_NODE.name in names:
         schema = schema.append(FILE_NODE)
-    return pa.schema(
-        [*schema, *((name, pa.float64()) for name in names if name.startswith(PREFIX))]
-    )
+    for name in names:
+        if name.startswith(PREFIX):
+            schema = schema.append(pa.field(name, pa.float64()))
+        elif name.endswith(NAME_SUFFIX):
+            schema = schema.append(pa.field(name, pa.string()))
+    return schema
 
 
 def encoded(rows: Any, form: Format) -> bytes:

@@ -6,9 +6,9 @@ strategy, the other fidelity or one more query changes nothing else (common rand
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Context, Decimal
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import accumulate, count, islice, takewhile
 from pathlib import Path
 from typing import cast
@@ -20,10 +20,11 @@ from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import Draws, draw, word
 from meshpacs_sim.churn.models import DAY, HOUR, Record
 from meshpacs_sim.churn.schedule import Churn, Recorded
-from meshpacs_sim.graphs.csr import Csr
+from meshpacs_sim.graphs.csr import Csr, Int64s
+from meshpacs_sim.graphs.graph_files import FileGraph
 from meshpacs_sim.lab.activity import Activity
 from meshpacs_sim.lab.copy_history import CopyHistory
-from meshpacs_sim.lab.node_numbers import FileNumbers, NumberedDiary
+from meshpacs_sim.lab.file_nodes import FileNames, FileNumbers, TranslatedDiary
 from meshpacs_sim.lab.results import QueryRow
 from meshpacs_sim.lab.scenario import ENGINE_NODES, Content, Scenario
 from meshpacs_sim.lab.timed_faults import PlannedFault, plan_faults, with_crashes
@@ -35,7 +36,8 @@ from meshpacs_sim.replication.studies import Progress
 from meshpacs_sim.replication.workloads import PatientWorkload, StudyWorkload
 from meshpacs_sim.replication.years import CopySimulation
 from meshpacs_sim.simulation.conditions import Conditions
-from meshpacs_sim.simulation.latency import King, read_round_trips
+from meshpacs_sim.simulation.latency import King, LinkLatencies, read_round_trips
+from meshpacs_sim.simulation.network import Latencies
 from meshpacs_sim.strategies.placement import GivenCounts, NoReplication, after_searches
 from meshpacs_sim.strategies.strategy import Bools, Copies
 from meshpacs_sim.workload.clinics import Clinics
@@ -98,8 +100,8 @@ class RunInputs:
         mesh = self.scenario.mesh
         topology = mesh.own_topology if mesh.repaired else mesh.topology
         try:
-            if self._edge_list:
-                overlay, _ = self._edge_list
+            if self._file_graph:
+                overlay = self._file_graph.csr
             else:
                 overlay = topology.built(mesh.size, self.seed("topology"))
         except ValueError as error:
@@ -116,13 +118,13 @@ class RunInputs:
                 self.scenario.content.check(overlay.size)
             except ValueError as error:
                 raise LocalFault(
-                    f"The scenario {error}.", "Change it, or the edge list."
+                    f"The scenario {error}.", "Change it, or the graph file."
                 ) from error
         return overlay
 
     @cached_property
-    def _edge_list(self) -> tuple[Csr, list[int]] | None:
-        """The graph of the scenario's edge list and its node numbers, if one is used."""
+    def _file_graph(self) -> FileGraph | None:
+        """The graph of the scenario's file, if one is used."""
         mesh = self.scenario.mesh
         if isinstance(mesh.topology, Snap) and not mesh.repaired:
             return mesh.topology.read()
@@ -130,30 +132,65 @@ class RunInputs:
 
     @property
     def numbers_in_file(self) -> Sequence[int]:
-        """The number of each node in the edge list; empty unless they differ from the indexes."""
-        if self._edge_list is None:
-            return ()
-        graph, numbers = self._edge_list
-        return numbers if numbers[-1] >= graph.size else ()
+        """The number of each node in the graph file; empty unless they differ from the indexes."""
+        names = self._file_graph.names if self._file_graph else ()
+        if names and isinstance(names[-1], int) and names[-1] >= len(names):
+            return cast("Sequence[int]", names)
+        return ()
 
     @cached_property
-    def file_numbers(self) -> FileNumbers | None:
-        """The translation of the scenario's node numbers; None if they are the indexes."""
+    def file_nodes(self) -> FileNumbers | FileNames | None:
+        """The translation of the scenario's nodes; None if they are the indexes."""
+        graph = self._file_graph
+        if graph and isinstance(graph.names[0], str):
+            return FileNames(list(map(str, graph.names)), list(map(str, graph.left_out)))
         topology = self.scenario.mesh.topology
         if isinstance(topology, Snap) and topology.numbers == "file" and self.numbers_in_file:
             return FileNumbers(self.numbers_in_file)
         return None
 
     @property
-    def node_numbers(self) -> Sequence[int]:
-        """The number by which the scenario and its results name each node."""
-        return self.file_numbers.numbers if self.file_numbers else range(self.size)
+    def node_names(self) -> Sequence[int] | Sequence[str]:
+        """The number or name by which the scenario and its results call each node, by index."""
+        return self._file_graph.names if self._file_graph and self.file_nodes else range(self.size)
+
+    def _index_of(self, node: int | str, place: str) -> int:
+        """The index of a node in the key `place`. A text always means a node of the graph file."""
+        if self.file_nodes:
+            return self.file_nodes.index_of(node, place)
+        if isinstance(node, int):
+            return node
+        if self._file_graph is None:
+            raise LocalFault(
+                f"{place} has the name {node!r}, but only the nodes of a graph file have names.",
+                "Write the node's number, without quotes.",
+            )
+        return FileNumbers(self.numbers_in_file or range(self.size)).index_of(node, place)
 
     @property
     def links(self) -> Conditions:
         """The table `[links]`, with the indexes of the nodes that it names."""
         links = self.scenario.links
-        return self.file_numbers.links(links) if self.file_numbers else links
+        index_of = partial(self._index_of, place="links.roads")
+        roads = (
+            replace(road, src=index_of(road.src), dst=index_of(road.dst)) for road in links.roads
+        )
+        return replace(links, roads=tuple(roads))
+
+    @property
+    def latencies_us(self) -> Int64s | None:
+        """The latencies of the graph file, in the order of `overlay.ends`; None without any."""
+        return self._file_graph.latencies_us if self._file_graph else None
+
+    @property
+    def roads(self) -> Latencies:
+        """The engine's latency model: `[roads]`, and for links the latencies of the graph file."""
+        if self.latencies_us is None:
+            return self.scenario.roads
+        sources = np.repeat(np.arange(self.size), self.overlay.degrees)
+        pairs = zip(sources.tolist(), self.overlay.ends.tolist(), strict=True)
+        one_way_us = dict(zip(pairs, self.latencies_us.tolist(), strict=True))
+        return LinkLatencies(one_way_us, self.scenario.roads)
 
     @property
     def size(self) -> int:
@@ -169,13 +206,12 @@ class RunInputs:
     @cached_property
     def faults(self) -> list[PlannedFault]:
         """The timed faults, each with the nodes that it affects."""
-        faults = self.scenario.faults
-        if self.file_numbers:
-            faults = tuple(map(self.file_numbers.fault, faults))
+        size = self.size
+        index_of = partial(self._index_of, place="faults.nodes")
         try:
-            return plan_faults(faults, self.seed("faults"), self.size)
+            return plan_faults(self.scenario.faults, self.seed("faults"), size, index_of)
         except LocalFault as error:
-            remedy = " ".join([error.mend, *self.numbering_warnings()])
+            remedy = " ".join([error.mend, *self._numbering_warnings()])
             raise LocalFault(error.what, remedy) from None
 
     @cached_property
@@ -186,8 +222,8 @@ class RunInputs:
             LocalFault: the values of `[churn]` are impossible.
         """
         try:
-            if self.file_numbers and isinstance(self.scenario.churn, Record):
-                return self.file_numbers.churn(self.scenario.churn)
+            if self.file_nodes and isinstance(self.scenario.churn, Record):
+                return self.file_nodes.churn(self.scenario.churn)
             return self.scenario.churn.model(self.size)
         except ValueError as error:
             raise LocalFault(f"churn: {error}.", "Change that table.") from error
@@ -291,8 +327,8 @@ class RunInputs:
         workload = self.scenario.workload
         if isinstance(workload, Workload):
             return None
-        if self.file_numbers and isinstance(workload, WorkloadFile):
-            workload = NumberedDiary(workload, self.file_numbers)
+        if self.file_nodes and isinstance(workload, WorkloadFile):
+            workload = TranslatedDiary(workload, self.file_nodes)
         # Only `arrivals` is used, which user-defined classes also have.
         work = cast("Clinics", workload)
         seed = self.seed("workload")
@@ -353,13 +389,17 @@ class RunInputs:
             when = activity.time_of(start=start, elapsed=elapsed) if activity else start + elapsed
             yield PlannedQuery(number, when, bisect_right(sums, draws.below("content", sums[-1])))
 
-    def numbering_warnings(self) -> Iterator[str]:
+    def file_warnings(self) -> list[str]:
+        """Warnings about what is changed or ignored in the graph file, and about node numbers."""
+        return [*self._numbering_warnings(), *(self._file_graph.notes if self._file_graph else ())]
+
+    def _numbering_warnings(self) -> Iterator[str]:
         """Warnings about files whose node numbers are not those of the simulation."""
-        if self.numbers_in_file and not self.file_numbers:
+        if self.numbers_in_file and not self.file_nodes:
             numbers = self.numbers_in_file
             index = next(index for index, number in enumerate(numbers) if index != number)
             yield (
-                f"The nodes of the edge list are renumbered from 0: its node {numbers[index]} is "
+                f"The nodes of the graph file are renumbered from 0: its node {numbers[index]} is "
                 f"node {index} in faults, recorded churn and results. To use the file's numbers, "
                 'set mesh.topology.numbers = "file".'
             )
@@ -374,7 +414,7 @@ class RunInputs:
 
     def warnings(self, until: Micros) -> list[str]:
         """Warnings about the scenario's files for a run that ended at this time."""
-        found = list(self.numbering_warnings())
+        found = self.file_warnings()
         model = self.scenario.roads
         if self.faults and self.faults[-1].from_us > until:
             found.append(

@@ -149,13 +149,13 @@ def run(
         "inputs": files,
         "scenario": scenario.text,
     }
-    return Run(scenario, _with_file_numbers(recording.results(), inputs), manifest)
+    return Run(scenario, _with_file_nodes(recording.results(), inputs), manifest)
 
 
-def _with_file_numbers(tables: Results, inputs: RunInputs) -> Results:
-    """Put an edge list's node numbers into the results: in place of the indexes, or beside them."""
-    if inputs.file_numbers:
-        return inputs.file_numbers.results(tables)
+def _with_file_nodes(tables: Results, inputs: RunInputs) -> Results:
+    """Put a graph file's nodes into the results: in place of the indexes, or beside them."""
+    if inputs.file_nodes:
+        return inputs.file_nodes.results(tables)
     if numbers := inputs.numbers_in_file:
         return replace(tables, loads=tables.loads.append_column(results.FILE_NODE, [numbers]))
     return tables

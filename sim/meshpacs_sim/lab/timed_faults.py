@@ -4,7 +4,7 @@ A mass failure is cut out of the online times of the churn model, so that churn 
 node, and the kernel sees it too. The other faults change the engine's network.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, Literal
@@ -36,8 +36,8 @@ class Fault:
     percent: Annotated[float, Meta(ge=0, le=100)] = 0.0
     """Share of all nodes, rounded up and drawn for each fault. A larger share includes a smaller
     one."""
-    nodes: tuple[Annotated[int, Meta(ge=0)], ...] = ()
-    """Numbers of the nodes, from 0, instead of `percent`."""
+    nodes: tuple[Annotated[int, Meta(ge=0)] | str, ...] = ()
+    """Numbers of the nodes, from 0, or their names in a graph file; instead of `percent`."""
     delay_ms: Annotated[float, Meta(ge=0, le=3_600_000)] = 0.0
     """`slow`: additional one-way latency to and from the nodes."""
     bps: Annotated[int, Meta(ge=0)] = 0
@@ -67,15 +67,19 @@ class PlannedFault:
     until_us: Micros
 
 
-def plan_faults(tables: Sequence[Fault], seed: int, size: int) -> list[PlannedFault]:
+def plan_faults(
+    tables: Sequence[Fault], seed: int, size: int, index_of: Callable[[int | str], int] = int
+) -> list[PlannedFault]:
     """Choose the nodes of each fault, and sort the faults by time.
+
+    `index_of` translates the nodes that a fault names.
 
     Raises:
         LocalFault: a fault names a node that the mesh lacks.
     """
     planned = []
     for number, fault in enumerate(tables):
-        nodes: Sequence[int] = fault.nodes
+        nodes = [index_of(node) for node in fault.nodes]
         if not nodes:
             order = sorted((draw(seed, node, _CHOSEN, number), node) for node in range(size))
             count = -(-size * round(fault.percent * 10_000) // 1_000_000)

@@ -12,10 +12,11 @@ from msgspec import Meta
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.mesh.protocol.settings import Settings
 from meshpacs_sim.graphs import lattices, power_laws, random_graphs
-from meshpacs_sim.graphs.csr import Csr, from_graph, in_largest, largest
+from meshpacs_sim.graphs.csr import Csr, from_graph, largest
 from meshpacs_sim.graphs.graph import Graph, graph
-from meshpacs_sim.graphs.snap import read_snap
+from meshpacs_sim.graphs.graph_files import FileGraph, read_graph
 from meshpacs_sim.kernel.overlay import OwnOverlay
+from meshpacs_sim.simulation.latency import UNITS
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
 
@@ -182,26 +183,34 @@ class Grown:
 
 @dataclass(frozen=True, slots=True)
 class Snap:
-    """Edge list in the format of the Stanford Network Analysis Project; its largest component,
-    whatever `mesh.size` is.
+    """Graph from a file: an edge list, GraphML or GML; its largest component, whatever `mesh.size`
+    is.
     """
 
     file: str
-    """Text file, also gzip, with two node numbers in each line and comments after #. A relative
-    path starts at the scenario's folder."""
+    """The file, also gzip; its content tells the format. A relative path starts at the scenario's
+    folder."""
     numbers: Literal["consecutive", "file"] = "consecutive"
-    """The node numbers in faults, links, recorded churn, diaries and results. `file`: those of the
-    edge list. `consecutive`: from 0 without gaps, in the same order; a run warns if they differ."""
+    """If all nodes are numbers: those in faults, links, recorded churn, diaries and results.
+    `file`: the file's. `consecutive`: from 0 without gaps, in the same order; a run warns if they
+    differ."""
+    names: str = ""
+    """GraphML and GML: the attribute with the nodes' names, or `id`. By default `name` or `label`,
+    if the ids are serial numbers."""
+    latency: str | Annotated[int, Meta(ge=3)] = ""
+    """The attribute or column with each link's one-way latency: its name, or the column's number
+    from 1. It replaces `roads` between neighbours."""
+    latency_unit: Literal["us", "ms", "s"] = "ms"
+    """Unit of these latencies."""
 
     def built(self, size: int, seed: int) -> Csr:  # noqa: ARG002
         """The graph of the file."""
-        graph, _ = self.read()
-        return graph
+        return self.read().csr
 
-    def read(self) -> tuple[Csr, list[int]]:
-        """The graph of the file, and the number that each of its nodes has there."""
-        imported = read_snap(Path(self.file))
-        return largest(imported.csr), imported.numbers[in_largest(imported.csr)].tolist()
+    def read(self) -> FileGraph:
+        """The graph of the file, with its names and latencies."""
+        unit_us = UNITS[self.latency_unit]
+        return read_graph(Path(self.file), latency=self.latency, unit_us=unit_us, names=self.names)
 
 
 TOPOLOGIES: Mapping[str, type] = {

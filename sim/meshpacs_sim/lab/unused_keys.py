@@ -19,6 +19,7 @@ _NO_LEASES = ("none", "owner", "path", "random")
 
 RULES: tuple[tuple[str, tuple[Any, ...], str], ...] = (
     ("fidelity", ("kernel",), "mesh.ping_s mesh.pruning churn.silent_percent copies.hard_off_*"),
+    ("mesh.topology.latency", ("",), "mesh.topology.latency_unit"),
     ("search.state", (False,), "search.both_ways"),
     ("search.unaware", (0,), "search.time_out_us"),
     ("search.repaired", (True,), "search.graft_us"),

@@ -46,10 +46,10 @@ at most 24 and 1.4 Mbit/s (ITU-T G.992.5)."""
 class LinkConditions(Bounded):
     """Bandwidth and loss of one direction of one link that differs from the others."""
 
-    src: int
-    """Number of the sending node."""
-    dst: int
-    """Number of the receiving node."""
+    src: int | str
+    """Number or name of the sending node."""
+    dst: int | str
+    """Number or name of the receiving node."""
     bps: NonNegative = 0
     """Bits per second; 0 for no limit."""
     loss_ppm: LossPpm = 0

@@ -19,7 +19,7 @@ Numbers can have a decimal comma.
 
 import array
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import cached_property, lru_cache
@@ -34,8 +34,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import draw, word
 from meshpacs_sim.simulation.distributions import lognormal, pick
-from meshpacs_sim.simulation.network import TABLE_LENGTH, Latency
-from meshpacs_sim.table_files import Row, number_rows, whole_number
+from meshpacs_sim.simulation.network import TABLE_LENGTH, Latencies, Latency
+from meshpacs_sim.table_files import NOT_MEASURED, Row, number_rows, whole_number
 from meshpacs_sim.units import Bounded, NonNegative
 
 _BASE = word(b"latency base")
@@ -183,6 +183,20 @@ MODELS: dict[str, type[Constant | Latency | Lognormal | Plane | King]] = {
 """The latency models, by the names that scenarios use."""
 
 
+@dataclass(frozen=True)
+class LinkLatencies:
+    """The latencies that a graph file gives its links, and a model for all other pairs."""
+
+    one_way_us: Mapping[tuple[int, int], Micros]
+    """Latencies by sender and receiver; they have no jitter."""
+    others: Latencies
+
+    def table(self, seed: int, src: int, dst: int) -> tuple[Micros, ...]:
+        if (src, dst) in self.one_way_us:
+            return (self.one_way_us[src, dst],) * TABLE_LENGTH
+        return self.others.table(seed, src, dst)
+
+
 @lru_cache(maxsize=4)
 def _shuffled(seed: int, size: int) -> tuple[int, ...]:
     return tuple(sorted(range(size), key=lambda host: draw(seed, host, _HOST, 0)))
@@ -217,9 +231,6 @@ MAX_LINE = MAX_HOSTS * (MAX_DIGITS + 1)
 """Maximum length of a line."""
 
 UNITS = {"us": 1, "ms": MILLISECOND, "s": SECOND}
-
-NOT_MEASURED = frozenset({"", "-", "?", "nan", "na", "n/a", "#n/a", "null", "none", "inf"})
-"""Words that files have instead of a round trip, in lower case."""
 
 _IGNORED = ("node", "topology", "failure_model")
 

@@ -51,6 +51,7 @@ class SceneArrays(NamedTuple):
     low_us: np.uint64
     high_us: np.uint64
     jitter_us: np.uint64
+    link_latencies_us: Int64s | None
     origins: Int32s
     contents: Int32s
     numbers: Int64s
@@ -96,6 +97,7 @@ def scene_arrays(scene: Scene, searches: Searches) -> SceneArrays:
         np.uint64(scene.roads.low_us),
         np.uint64(scene.roads.high_us),
         np.uint64(scene.roads.jitter_us),
+        scene.link_latencies_us,
         origins,
         contents,
         np.arange(len(origins)) if searches.numbers is None else searches.numbers,
@@ -183,7 +185,21 @@ def one_way_us(arrays: SceneArrays, turn: Word, src: Word, dst: Word) -> Word:
     The jitters of a direction are used in turn. Search i takes its first hop's at place i of the
     table, and the next place for each further hop.
     """
+    given_us = _link_latency_us(arrays.starts, arrays.ends, arrays.link_latencies_us, src, dst)
+    if given_us:
+        return given_us
     return latency_us(arrays.seed, src, dst, turn, arrays.low_us, arrays.high_us, arrays.jitter_us)
+
+
+@compiled
+def _link_latency_us(
+    starts: Int64s, ends: Int32s, latencies_us: Int64s | None, src: Word, dst: Word
+) -> Word:
+    """The latency that a graph file gives a link, or 0. For None, numba omits the search."""
+    if latencies_us is None:
+        return np.int64(0)
+    slot = starts[src] + np.searchsorted(ends[starts[src] : starts[src + 1]], dst)
+    return np.int64(latencies_us[slot]) if slot < starts[src + 1] and ends[slot] == dst else 0
 
 
 @compiled

@@ -146,6 +146,8 @@ class Scene:
     copies: Copies
     roads: LatencyRange = field(default_factory=LatencyRange)
     """Latencies between nodes."""
+    link_latencies_us: Int64s | None = None
+    """Shape (2E,): latencies that replace `roads` between neighbours, as in `overlay.ends`."""
 
 
 @dataclass(frozen=True, eq=False)

@@ -12,7 +12,7 @@ new studies and are empty for queries: `study` is a unique number, `modality` a 
 `clinics.MODALITIES`. The file has no names of patients.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from decimal import Context
 from itertools import chain, takewhile
@@ -177,15 +177,20 @@ def _row(arrival: Arrival) -> tuple[int | str, ...]:
     return when, origin, KINDS[kind], content, study, code, instances, size_bytes
 
 
-def read(file: Path | str, clinics: int) -> Iterator[Arrival]:
+def read(
+    file: Path | str, clinics: int, index_of: Callable[[str], int] | None = None
+) -> Iterator[Arrival]:
     """Read the arrivals of a file one by one, for a mesh with this number of clinics.
+
+    `index_of` translates the column `clinic`, if it has no indexes.
 
     Raises:
         LocalFault: the file cannot be read, or has a wrong line; names line and column.
     """
     last = -LARGEST
     for number, values in named_rows(Path(file), COLUMNS, MAX_LINE):
-        line = _Line(f"{file}, line {number}", values)
+        clinic = {"clinic": str(index_of(values["clinic"]))} if index_of else {}
+        line = _Line(f"{file}, line {number}", {**values, **clinic})
         arrival = line.arrival(clinics)
         if arrival.when < last:
             raise line.wrong("when_us", "is earlier than the line before", "Sort lines by time.")

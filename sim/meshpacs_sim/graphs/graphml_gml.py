@@ -1,0 +1,141 @@
+"""Reads GraphML and GML with networkx, also as igraph, Gephi and the Topology Zoo write them."""
+
+import re
+import warnings
+from collections import Counter
+from collections.abc import Sequence
+from io import BytesIO
+from pathlib import Path
+from typing import Any, Literal
+
+import numpy as np
+
+from meshpacs.common.errors import LocalFault
+from meshpacs.common.text_files import decoded
+from meshpacs_sim.graphs.file_edges import FileEdges, latency_of, no_such_latency, node_name
+from meshpacs_sim.table_files import file_bytes
+
+Format = Literal["GraphML", "GML"]
+
+MAX_BYTES = 200_000_000
+"""Maximum size of an unpacked file; networkx needs about twenty times as much memory."""
+
+NAME_ATTRIBUTES = {"GraphML": ("name", "label"), "GML": ("label", "name")}
+"""The attributes that name a node, by preference. In GML, networkx writes a node as its `label`."""
+
+_SERIAL_ID = re.compile(r"n?[0-9]+")
+
+_GML_DIALECTS = re.compile(
+    r'(?P<string>"[^"]*")|#.*|(?P<graph>\bgraph\s*\[)'
+    r"|(?<=\s)(?P<mantissa>[-+]?[0-9]+)(?=[eE][-+]?[0-9])"
+    r"|^[ \t]*(?P<key>\w+)[ \t]+(?P<word>-?[A-Za-z]\w*)[ \t\r]*$",
+    re.MULTILINE,
+)
+
+
+def read_with_networkx(path: Path, form: Format, latency: str | int, names: str) -> FileEdges:
+    """Read a file. `latency` is an attribute of edges, and `names` one of nodes, or `id`.
+
+    Raises:
+        LocalFault: the file cannot be read, or lacks one of the attributes.
+    """
+    graph = _parsed(path, form)
+    if not graph.number_of_edges():
+        raise LocalFault(f"{path}: the file has no edges.", "Name another file.")
+    labels = _labels(path, graph, names, NAME_ATTRIBUTES[form])
+    unique, notes = _made_unique(labels, ids=list(graph))
+    index = {node: at for at, node in enumerate(graph)}
+    defaults = graph.graph.get("edge_default", {})
+    edges = [
+        (index[one], index[other], defaults | values)
+        for one, other, values in graph.edges(data=True)
+    ]
+    numeric = {
+        f'"{key}"': None
+        for *_, values in edges
+        for key, value in values.items()
+        if isinstance(value, int | float) and key not in ("id", "key")
+    }
+    latencies = None
+    if latency:
+        latencies = np.array(
+            [
+                latency_of(values.get(latency), f"{path}, edge {unique[one]} to {unique[other]}")
+                for one, other, values in edges
+            ]
+        )
+        if np.isnan(latencies).all():
+            raise no_such_latency(path, latency, list(numeric))
+    return FileEdges(
+        one=np.array([one for one, _, _ in edges], np.int64),
+        other=np.array([other for _, other, _ in edges], np.int64),
+        names=unique,
+        latencies=latencies,
+        unused=list(numeric),
+        directed=graph.is_directed(),
+        notes=notes,
+    )
+
+
+def _parsed(path: Path, form: Format) -> Any:
+    """The file's graph as a multigraph of networkx, whose nodes are the file's ids."""
+    import networkx as nx  # imported here, because it is slow to import, and few runs need it
+
+    raw = file_bytes(path, MAX_BYTES + 1)
+    if len(raw) > MAX_BYTES:
+        raise LocalFault(f"{path} has more than {MAX_BYTES:,} bytes.", "Save it as an edge list.")
+    try:
+        if form == "GML":
+            return nx.parse_gml(_GML_DIALECTS.sub(_plain_gml, decoded(raw, str(path))), label=None)
+        with warnings.catch_warnings(action="ignore"):  # of ports, and of keys without a type
+            return nx.read_graphml(BytesIO(raw), force_multigraph=True)
+    except Exception as error:  # networkx raises many types for a damaged file
+        raise LocalFault(
+            f"{path} cannot be read as {form}: {error}.",
+            "Correct that, or save the graph again as GraphML, GML or an edge list.",
+        ) from error
+
+
+def _plain_gml(found: re.Match[str]) -> str:
+    """Rewrite a piece of GML that networkx would refuse or misread."""
+    if found["string"]:
+        return " ".join(found["string"].splitlines())
+    if found["graph"]:  # the Topology Zoo has parallel edges without declaring them
+        return f"{found['graph']} multigraph 1 "
+    if found["mantissa"]:  # networkx reads igraph's 1e-05 as 1
+        return f"{found['mantissa']}.0"
+    if found["word"]:  # such as NaN
+        return f'{found["key"]} "{found["word"]}"'
+    return ""  # a comment
+
+
+def _labels(path: Path, graph: Any, attribute: str, usual: Sequence[str]) -> list[str]:
+    """The value of each node's attribute, or its id if it has none."""
+    known = list({key: None for _, values in graph.nodes(data=True) for key in values})
+    if attribute and attribute not in (*known, "id"):
+        raise LocalFault(
+            f"{path}: no node has the attribute {attribute!r}.",
+            f"Set mesh.topology.names to one of: {', '.join(['id', *known])}.",
+        )
+    if not attribute and all(_SERIAL_ID.fullmatch(str(node)) for node in graph):
+        attribute = next((key for key in usual if key in known), "")
+    return [_text(value) or _text(node) for node, value in graph.nodes(data=attribute, default="")]
+
+
+def _text(value: object) -> str:
+    if isinstance(value, float) and value.is_integer():  # igraph has no integer attributes
+        value = int(value)
+    return node_name(str(value))
+
+
+def _made_unique(labels: list[str], ids: Sequence[object]) -> tuple[list[str], list[str]]:
+    """Names in which a repeated label is followed by the node's id, and a note if there is one."""
+    names = list(labels)
+    changed: list[int] = []
+    while len(counts := Counter(names)) < len(names):
+        changed = [at for at, name in enumerate(names) if counts[name] > 1]
+        for at in changed:
+            names[at] += f" ({ids[at]!r})" if names[at] != labels[at] else f" ({ids[at]})"
+    if not changed:
+        return names, []
+    return names, [f"Nodes with the same name get their id, as in {names[changed[0]]!r}."]
