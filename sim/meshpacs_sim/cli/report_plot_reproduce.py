@@ -48,7 +48,7 @@ def report(results: Path, out: Path | None, no_manifest: bool) -> None:
 def plot(results: Path, out: Path | None, form: result_plots.Form, only: tuple[str, ...]) -> None:
     """Plot the results of a run or a sweep, one file for each plot.
 
-    Success against cost, success by number of copies, measures over a number that was swept,
+    Hit rate against messages, success by number of copies, measures over a number that was swept,
     latency, hops, load, and availability over time.
     """
     files = result_plots.plot(results, out or results / "pictures", form, only)

@@ -242,7 +242,7 @@ def titled_panels(
     refuse_too_many(titles)
     rows = -(-len(titles) // columns)
     height = row_in * rows or PANEL_HEIGHT + FURTHER_PANEL_HEIGHT * (rows - 1)
-    height += LEGEND_LINE_HEIGHT * -(-len(labels) // _columns(labels)) if labels[1:] else 0
+    height += LEGEND_LINE_HEIGHT * -(-len(labels) // legend_columns(labels)) if labels[1:] else 0
     with styled_figure(rows, columns, height_in=height, **share) as (figure, axes):
         while len(axes) > len(titles):
             axes.pop().remove()
@@ -312,9 +312,10 @@ def legend_below(figure: "Figure", axes: "Axes") -> None:
     """Draw the legend below all panels."""
     handles, labels = axes.get_legend_handles_labels()
     if len(labels) > 1:
-        columns = _columns(labels)
+        columns = legend_columns(labels)
         figure.legend(handles, labels, loc="outside lower left", ncols=columns)
 
 
-def _columns(labels: Sequence[str]) -> int:
+def legend_columns(labels: Sequence[str]) -> int:
+    """The columns of a legend with these labels that fit the width of a plot."""
     return max(1, min(4, LEGEND_CHARACTERS // (max(map(len, labels), default=0) + 10)))

@@ -18,15 +18,13 @@ from meshpacs_sim.reports.result_groups import Group, short_values
 from meshpacs_sim.reports.summaries import Summary
 from meshpacs_sim.statistics.intervals import Estimate
 
-MESSAGES = Axis("messages per query", logarithmic=True, unit="messages")
-
 PANELS = (
     ("found_rare", "Rare studies found", Axis("hit rate of rare studies", share=True)),
     ("found_popular", "Popular studies found", Axis("hit rate of popular studies", share=True)),
-    ("messages", "Messages per query", MESSAGES),
+    ("messages", "Messages per query", Axis("messages per query", logarithmic=True)),
     ("bytes", "Bytes per query", Axis("bytes per query", logarithmic=True)),
 )
-"""Measure, title and axis of each panel of `hit_rates`."""
+"""Measure, title and axis of each panel of `hit_rates_by_key`."""
 
 KINDS = {"rare": "rare studies", "popular": "popular studies"}
 
@@ -39,19 +37,13 @@ ROWS = 3
 """Maximum rows of panels, one for each condition, in one plot of `served_by_bytes`."""
 
 
-def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
-    """Hit rates against messages, and over a swept number, with a curve for each policy."""
+def hit_rates_by_key(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
+    """Hit rates and costs over a swept number, with a curve for each policy."""
     if not all(
         summary.estimate("found_requested") and summary.estimate("messages")
         for summary in summaries
     ):
         return
-    if len({summary.group.search for summary in summaries}) > 1:
-        lines = lines_of(summaries, _cost_curve)
-        panels = [(panel_of(title, lines, "messages", y), axis) for y, title, axis in PANELS[:2]]
-        if len(lines) <= SERIES:
-            title = "Hit rates of rare and popular studies against messages"
-            yield curve_grid("hit-rates", title, panels, MESSAGES, columns=1)
     swept = [summary for summary in summaries if summary.group.values.get(key) is not None]
     if 0 < len(lines := lines_of(swept, lambda group: group.name_without(key))) <= SERIES:
         panels = [(panel_of(title, lines, key, y), axis) for y, title, axis in PANELS]
@@ -59,14 +51,6 @@ def hit_rates(summaries: Sequence[Summary], key: str) -> Iterator[Plot]:
         label = "TTL (hops)" if word == "ttl" else key
         title = f"Hit rates of rare and popular studies, by {label}"
         yield curve_grid(f"by-{word.replace('_', '-')}-hit-rates", title, panels, Axis(label))
-
-
-def _cost_curve(group: Group) -> str:
-    """The curve of a point: it runs over the TTL if that varies, else over its whole strategy."""
-    strategy, *parameters = group.search.split(", ")
-    others = [parameter for parameter in parameters if not parameter.startswith("ttl ")]
-    constant = others if others != parameters else []
-    return ", ".join([strategy, *constant, group.conditions])
 
 
 def lines_of(summaries: Sequence[Summary], line_of: Callable[[Group], str]) -> Policies:
@@ -140,9 +124,8 @@ def panel_of(title: str, lines: Policies, x: str, y: str, minus: Group | None = 
             if (found := difference([([summary], minus)], y) if minus else summary.estimate(y))
         ]
         places = [_at(summary, x) for summary, _ in points]
-        labels = [search_label(summary.group) for summary, _ in points] if x == "messages" else []
         values = [found for _, found in points]
-        series.append(Curve(name, places, values, labels=labels, bold=name.startswith(REAL_NODES)))
+        series.append(Curve(name, places, values, bold=name.startswith(REAL_NODES)))
     return Panel(title, series)
 
 

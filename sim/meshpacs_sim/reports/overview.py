@@ -152,6 +152,11 @@ def _served(summary: Summary) -> Estimate | None:
 
 
 def hit_rate_cells(summary: Summary) -> dict[str, str]:
+    """The hit rates as texts, by the heads of their columns."""
+    return {head: _cell(it, scale=100, unit="%") for head, it in hit_rates_of(summary).items()}
+
+
+def hit_rates_of(summary: Summary) -> dict[str, Estimate]:
     """The shares of searches that found a copy online; for rare and popular studies if they differ.
 
     Without `[copies]`, these are the studies with the lowest and the highest of `content.copies`.
@@ -165,7 +170,7 @@ def hit_rate_cells(summary: Summary) -> dict[str, str]:
     shares = {"rare found": rare, "popular found": popular}
     if not (rare or popular):
         shares = {"found": summary.estimate("retrievable")}
-    return {head: _cell(share, scale=100, unit="%") for head, share in shares.items() if share}
+    return {head: share for head, share in shares.items() if share}
 
 
 def _found_with(summary: Summary, copies: int) -> Estimate | None:

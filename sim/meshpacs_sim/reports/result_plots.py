@@ -18,13 +18,14 @@ from meshpacs_sim.figures.tradeoff_plot import StrategyPoint, TradeoffPanel, tra
 from meshpacs_sim.lab.own_measures import PREFIX, label_of
 from meshpacs_sim.reports.copy_plots import (
     copies_kept,
-    hit_rates,
+    hit_rates_by_key,
     lines_of,
     mechanisms,
     panel_of,
     served_by_bytes,
 )
 from meshpacs_sim.reports.fault_plots import fault_plots, time_curve
+from meshpacs_sim.reports.hit_rates import hit_rate_plots
 from meshpacs_sim.reports.result_groups import Group, ResultFolder
 from meshpacs_sim.reports.summaries import MILLISECOND_US, ByCopies, Summary, summary_of
 from meshpacs_sim.statistics.intervals import Estimate
@@ -87,7 +88,7 @@ def main_plots(summaries: Sequence[Summary], out: Path) -> Iterator[str]:
     Other plots there may be of an earlier sweep. A last line names them, as they are not removed.
     """
     others = {file for form in get_args(Form) for file in out.glob(f"*.{form}")}
-    plots = list(_policy_plots(summaries))
+    plots = list(_leading_plots(summaries))
     for picture in plots or islice(chain(_tradeoffs(summaries), _sweeps(summaries)), 2):
         others.discard(file := _write(picture, out, "svg"))
         yield f"{file}: {picture.title}"
@@ -107,7 +108,7 @@ def _write(drawn: Plot, out: Path, form: Form) -> Path:
 
 def plots_of(folder: ResultFolder, summaries: Sequence[Summary]) -> Iterator[Plot]:
     """All plots for which the results have data, the most important first."""
-    yield from _policy_plots(summaries)
+    yield from _leading_plots(summaries)
     yield from copies_kept(summaries)
     yield from _tradeoffs(summaries)
     yield from _by_copies(summaries)
@@ -119,9 +120,10 @@ def plots_of(folder: ResultFolder, summaries: Sequence[Summary]) -> Iterator[Plo
     yield from fault_plots(folder.groups, hours * HOUR_US, unit)
 
 
-def _policy_plots(summaries: Sequence[Summary]) -> Iterator[Plot]:
+def _leading_plots(summaries: Sequence[Summary]) -> Iterator[Plot]:
     yield from mechanisms(summaries)
-    yield from hit_rates(summaries, _swept_key(summaries)[0])
+    yield from hit_rate_plots(summaries)
+    yield from hit_rates_by_key(summaries, _swept_key(summaries)[0])
     yield from served_by_bytes(summaries)
 
 

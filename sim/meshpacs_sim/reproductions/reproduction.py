@@ -32,6 +32,7 @@ from meshpacs_sim.table_files import to_csv
 NAMES = (
     "exact_floods",
     "mean_field",
+    "branching",
     "random_probing",
     "square_root",
     "random_walk",

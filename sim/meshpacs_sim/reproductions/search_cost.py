@@ -4,7 +4,8 @@ from collections.abc import Mapping, Sequence
 from tempfile import TemporaryDirectory
 
 from meshpacs_sim.lab.sweeps import sweep
-from meshpacs_sim.reports.copy_plots import hit_rates, search_label
+from meshpacs_sim.reports.copy_plots import search_label
+from meshpacs_sim.reports.hit_rates import hit_rate_plots
 from meshpacs_sim.reports.result_groups import ResultFolder
 from meshpacs_sim.reports.summaries import Summary, summary_of
 from meshpacs_sim.reproductions.reproduction import (
@@ -59,5 +60,5 @@ def reproduce() -> Reproduction:
         sweep("search-cost", out=folder)
         summaries = [summary_of(group) for group in ResultFolder.load(folder).groups]
     source = published("search_cost")
-    figure = next(hit_rates(summaries, "search.ttl"))
+    figure = next(hit_rate_plots(summaries))
     return Reproduction(source, compare(source.values, estimates_of(summaries)), [figure])
