@@ -49,7 +49,7 @@ def plot(results: Path, out: Path | None, form: result_plots.Form, only: tuple[s
     """Plot the results of a run or a sweep, one file for each plot.
 
     Hit rate against messages, success by number of copies, measures over a number that was swept,
-    latency, hops, load, and availability over time.
+    the overlay, latency, hops, load, and availability over time.
     """
     files = result_plots.plot(results, out or results / "pictures", form, only)
     for file in files:

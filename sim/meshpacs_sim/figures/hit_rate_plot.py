@@ -48,9 +48,15 @@ MAX_VALUES = 8
 CIRCLE_CHARACTERS = 2
 """Characters that fit into a point's circle."""
 
-NOTE_CHARACTERS = 118
+NOTE_CHARACTERS = 112
 TABLE_LINE_HEIGHT = 0.21
 """Height of one line of a table, in inches."""
+
+UPWARDS = ((-1, 1), (1, 1))
+"""Directions from a point to its label, which leave its error bar free."""
+
+DOWNWARDS = ((1, -1), (-1, -1))
+"""The same for a point below another, whose value must not be read as that of the other."""
 
 CHOSEN = "\N{BLACK RIGHT-POINTING SMALL TRIANGLE} "
 """The beginning of a table cell that stands out."""
@@ -130,7 +136,8 @@ def hit_rate_plot(
             axes = free.pop(0)
             drawn.append(axes)
             style.draw(axes, panel)
-            axes.set(title=fill(panel.title, 80 // columns), ylim=(-6, 112), ylabel="hit rate")
+            top = 135 if style.has_values(panel) else 108  # room for labels
+            axes.set(title=fill(panel.title, 80 // columns), ylim=(-6, top), ylabel="hit rate")
             percent_axis(axes.yaxis)
             if is_flat:
                 _value_axis(axes, places, values, f"{key}; about {plain(every[0].cost)} messages")
@@ -221,11 +228,15 @@ class _Style:
             circle = {"boxstyle": "circle,pad=0.15", "fc": "white", "ec": ink}
             axes.text(*at, point.value, ha="center", va="center", size=6.5, bbox=circle)
 
+    def has_values(self, panel: CostPanel) -> bool:
+        """Whether a panel has room to write the hit rate beside each point."""
+        return self.shown_by == "ticks" and len(panel.points) <= MAX_VALUES
+
     def write_values(self, axes: "Axes", panel: CostPanel) -> None:
         """Name the lone points; in a panel with few points, also write the hit rates."""
         from matplotlib import rc_context
 
-        is_sparse = len(panel.points) <= MAX_VALUES
+        is_sparse = self.has_values(panel)
         written: dict[tuple[str, str], LabelledPoint] = {}
         for point in sorted(panel.points, key=lambda point: not point.is_lone):
             text = percent(point.found.value) if is_sparse else ""
@@ -236,13 +247,16 @@ class _Style:
             if text:
                 placed = LabelledPoint(self.x_of(point), 100 * point.found.value, text, FAINT)
                 written.setdefault((point.label, text), placed)
-        if written:
-            with rc_context(STYLE):
-                label_points(axes, [*written.values()], _boxes_along_lines(axes), DIAGONALS)
-
-
-DIAGONALS = ((-1, 1), (1, -1), (1, 1), (-1, -1))
-"""Directions from a point to its label, which leave its error bar and a rising curve free."""
+        highest = {
+            label: max(it.y for (of, _), it in written.items() if of == label)
+            for label, _ in written
+        }
+        upper = [it for (label, _), it in written.items() if it.y == highest[label]]
+        lower = [it for it in written.values() if it not in upper]
+        with rc_context(STYLE):
+            for points, directions in ((upper, UPWARDS), (lower, DOWNWARDS)):
+                if points:
+                    label_points(axes, points, _boxes_along_lines(axes), directions)
 
 
 def _boxes_along_lines(axes: "Axes") -> list[tuple[float, float, float, float]]:
@@ -285,7 +299,7 @@ def _cost_axis(
     axes.set_xlabel(fill(f"{label} (logarithmic)", 90 // columns))
     logarithmic_axis(axes.xaxis)
     if ticks:
-        unit = " messages" if len(ticks) * columns <= MAX_TICKS // 2 else ""
+        unit = " messages" if len(ticks) * columns < MAX_TICKS // 2 else ""
         texts = [f"{fill(name, 12)}\n{plain(cost)}{unit}" for name, cost in ticks.items()]
         axes.set_xticks([*ticks.values()], texts)
         axes.set_xticks([], minor=True)

@@ -16,6 +16,7 @@ from meshpacs_sim.graphs.graph import Graph
 from meshpacs_sim.lab.engine_metrics import EngineMetrics, QueryKey, QueryMetrics
 from meshpacs_sim.lab.list_refreshes import ListRefreshes
 from meshpacs_sim.lab.message_trace import MessageTrace
+from meshpacs_sim.lab.query_drawing import QueryDrawing
 from meshpacs_sim.lab.results import QueryRow, Recording, is_precise
 from meshpacs_sim.lab.run_inputs import PlannedQuery, RunInputs, to_micros
 from meshpacs_sim.lab.timed_faults import schedule_faults
@@ -200,8 +201,27 @@ class EngineRun(Observer):
         origin = self._inputs.origin_of(query, online & self._honest)
         row = self._inputs.new_row(query, origin, online)
         self._recording.rows.append(row)
+        if query.number == self._inputs.scenario.measure.drawn_query:
+            self._recording.drawing = self._drawing(origin, key)
         if origin >= 0:
             self._send(RunningQuery(row, key))
+
+    def _drawing(self, origin: int, key: int) -> QueryDrawing:
+        hosts = self._world.hosts
+        links = {(min(host.index, it), max(host.index, it)) for host in hosts for it in host.links}
+        holders = self._holders_of(key)
+        return QueryDrawing(
+            origin=origin,
+            links=sorted(links),
+            offline=np.flatnonzero(~self._metrics.online).tolist(),
+            holders=[host.index for host in hosts if host.index in holders],
+        )
+
+    def _follow_if_drawn(self, metrics: QueryMetrics) -> None:
+        """Record the path of the drawn query. Each ring replaces the one before."""
+        drawing = self._recording.drawing
+        if drawing and metrics.number == self._inputs.scenario.measure.drawn_query:
+            drawing.arrivals = metrics.arrivals = []
 
     def _send(self, query: RunningQuery) -> None:
         row = query.row
@@ -230,7 +250,9 @@ class EngineRun(Observer):
 
     def asked(self, now: Micros, query: SimulatedQuery) -> None:  # noqa: ARG002
         """Label a query before its first message is counted."""
-        self._metrics.queries[query.query_id].number = self._sending
+        metrics = self._metrics.queries[query.query_id]
+        metrics.number = self._sending
+        self._follow_if_drawn(metrics)
 
     def finished(
         self,
@@ -327,6 +349,7 @@ class ProtocolRun(EngineRun):
         own = OwnQuery(row.query, row.origin, query.key)
         self._unanswered[own] = self._unsettled[own] = query
         self._metrics.queries[own] = metrics = QueryMetrics(row.origin, row.query)
+        self._follow_if_drawn(metrics)
         row.complete = None
         row.took_us = self._budget_us
         query.node = node

@@ -133,6 +133,8 @@ def _change_node_columns(results: Results, change: Callable[[Any, str], Any]) ->
     """Apply `change(table, column)` to each column that has nodes."""
     if results.trace is not None:
         results = replace(results, trace=change(change(results.trace, "sender"), "receiver"))
+    if results.overlay is not None:
+        results = replace(results, overlay=change(change(results.overlay, "node"), "peer"))
     return replace(
         results, queries=change(results.queries, "origin"), loads=change(results.loads, "node")
     )

@@ -14,11 +14,14 @@ import numpy as np
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs_sim.churn.schedule import Presence
 from meshpacs_sim.kernel.overlay import OwnOverlay
+from meshpacs_sim.lab.query_drawing import QueryArrival, QueryDrawing
 from meshpacs_sim.lab.results import QueryRow, Recording, is_precise
 from meshpacs_sim.lab.run_inputs import PlannedQuery, RunInputs, to_micros
 from meshpacs_sim.lab.timed_faults import PlannedFault
 from meshpacs_sim.simulation.latency import Constant
 from meshpacs_sim.simulation.network import Latency
+from meshpacs_sim.strategies.flooding import Flooding
+from meshpacs_sim.strategies.scene_arrays import new_counts, scene_arrays
 from meshpacs_sim.strategies.strategy import (
     SIZES,
     Bools,
@@ -126,18 +129,37 @@ class KernelRun:
             for arrival in batch
         ]
         sent = [row for row in rows if row.origin >= 0]
-        searches = Searches(
-            np.array([row.origin for row in sent], np.int32),
-            np.array([row.content for row in sent], np.int32),
-            np.array([row.query for row in sent], np.int64),
-        )
-        outcomes = self._inputs.scenario.search.search(self._scene(), searches)
+        outcomes = self._inputs.scenario.search.search(self._scene(), _searches(sent))
         self._load += outcomes.load
         self._kinds += outcomes.kinds.sum(axis=0)
         other_nodes = max(1, int(self._online.sum()) - 1)
         for index, row in enumerate(sent):
             _fill(row, outcomes, index, other_nodes)
         self._recording.rows += rows
+        for row in rows:
+            if row.query == inputs.scenario.measure.drawn_query:
+                self._recording.drawing = self._drawing(row)
+
+    def _drawing(self, row: QueryRow) -> QueryDrawing:
+        """Repeat one search alone, which has the same outcome as in its batch."""
+        scene = self._scene()
+        drawing = QueryDrawing(
+            origin=row.origin,
+            links=scene.overlay.graph().edges,
+            offline=np.flatnonzero(~scene.up).tolist(),
+            holders=scene.copies.of(row.content).tolist(),
+        )
+        if row.origin < 0:
+            return drawing
+        strategy = self._inputs.scenario.search
+        if isinstance(strategy, Flooding):
+            arrays = scene_arrays(scene, _searches([row]))
+            floods = strategy.flood(arrays, new_counts(arrays))
+            drawing.arrivals = [QueryArrival(*arrival) for arrival in floods.arrivals()]
+        else:
+            loaded = np.flatnonzero(strategy.search(scene, _searches([row])).load).tolist()
+            drawing.receivers = [node for node in loaded if node != row.origin]
+        return drawing
 
     def _scene(self) -> Scene:
         inputs = self._inputs
@@ -150,6 +172,14 @@ class KernelRun:
         overlay = self._overlay.graph() if self._overlay else inputs.overlay
         seed = inputs.seed("world")
         return Scene(seed, overlay, self._online, inputs.copies, latencies, inputs.latencies_us)
+
+
+def _searches(rows: Sequence[QueryRow]) -> Searches:
+    return Searches(
+        np.array([row.origin for row in rows], np.int32),
+        np.array([row.content for row in rows], np.int32),
+        np.array([row.query for row in rows], np.int64),
+    )
 
 
 def _fill(row: QueryRow, outcomes: Outcomes, index: int, other_nodes: int) -> None:

@@ -1,4 +1,4 @@
-"""The results of a run: six tables for both fidelities, the engine's trace, and their files.
+"""The results of a run: six tables for both fidelities, two optional ones, and their files.
 
 `Recording` collects them during the run. All columns come from integers or from one exact division,
 so the same seed gives the same bytes on every host with the same versions of meshpacs and
@@ -22,6 +22,7 @@ from meshpacs.common.errors import Damaged
 from meshpacs.common.ids import Micros
 from meshpacs_sim.lab.message_trace import TRACE, MessageTrace
 from meshpacs_sim.lab.own_measures import PREFIX, OwnMeasures
+from meshpacs_sim.lab.query_drawing import OVERLAY, QueryDrawing
 from meshpacs_sim.lab.scenario import Measure
 from meshpacs_sim.statistics.batch_means import run_mean, run_proportion
 from meshpacs_sim.strategies.strategy import Bools, Copies
@@ -129,7 +130,11 @@ SCHEMAS: Mapping[str, Any] = {
     "totals": TOTALS,
     "traffic": TRAFFIC,
     "trace": TRACE,
+    "overlay": OVERLAY,
 }
+
+OPTIONAL = {"trace": "measure.trace=true", "overlay": "measure.drawn_query=0"}
+"""The tables that a run writes only on request, each with a setting that requests it."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -145,6 +150,8 @@ class Results:
     """The table `traffic`; empty in results from before 0.3.0."""
     trace: Any = None
     """The table `trace`; None without `measure.trace`."""
+    overlay: Any = None
+    """The table `overlay`; None without `measure.drawn_query`."""
 
     def files(self, form: Format = "parquet") -> dict[str, bytes]:
         """The content of each table's file, by file name."""
@@ -179,7 +186,7 @@ def read(folder: Path, files: Collection[str]) -> Results:
             if parquet.name in files:
                 whole = _with_further_columns(schema, pyarrow.parquet.read_schema(parquet).names)
                 tables[name] = pyarrow.parquet.read_table(parquet, schema=whole)
-            elif csv.name in files or name not in ("traffic", "trace"):
+            elif csv.name in files or name not in ("traffic", *OPTIONAL):
                 with pyarrow.csv.open_csv(csv) as reader:
                     whole = _with_further_columns(schema, reader.schema.names)
                 types = pyarrow.csv.ConvertOptions(column_types=whole)
@@ -231,6 +238,7 @@ class Recording:
         """Purpose, type, number of messages, bytes."""
         self.totals: dict[str, float] = {"contents": int((copies.counts > 0).sum())}
         self.trace: MessageTrace | None = None
+        self.drawing: QueryDrawing | None = None
         self.own = OwnMeasures()
         self.samples: list[tuple[int, ...]] = []
         """Rows of `availability`."""
@@ -295,6 +303,7 @@ class Recording:
             totals=_of_rows("totals", (self.totals | self.own.totals()).items()),
             traffic=self._traffic_table(),
             trace=self.trace.table() if self.trace else None,
+            overlay=self.drawing.table() if self.drawing else None,
         )
 
 

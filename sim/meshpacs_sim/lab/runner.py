@@ -31,6 +31,7 @@ from meshpacs_sim.lab.kernel_run import KernelRun
 from meshpacs_sim.lab.observations import Observations
 from meshpacs_sim.lab.own_code import misspelt_methods, naming_own_lines
 from meshpacs_sim.lab.own_measures import PREFIX, label_of
+from meshpacs_sim.lab.query_drawing import MAX_DRAWN_NODES
 from meshpacs_sim.lab.results import Format, Recording, Results
 from meshpacs_sim.lab.run_folders import (
     MANIFEST_FILE,
@@ -109,7 +110,13 @@ def run(
     interrupted = False
     engine = ProtocolRun if isinstance(scenario.search, SearchProtocol) else EngineRun
     searches = engine if scenario.fidelity == "engine" else KernelRun
+    drawn = -1 if scenario.viewers.count else scenario.measure.drawn_query
     with naming_own_lines(scenario):
+        if drawn >= 0 and inputs.size > MAX_DRAWN_NODES:
+            raise LocalFault(
+                f"The mesh has {inputs.size:,} nodes; at most {MAX_DRAWN_NODES} can be drawn.",
+                "Use a smaller mesh, or remove measure.drawn_query.",
+            )
         recording = Recording(inputs.copies, inputs.content_numbers)
         simulation = (ViewersRun if scenario.viewers.count else searches)(inputs, recording)
         try:
@@ -120,6 +127,8 @@ def run(
     warnings = inputs.warnings(int(recording.totals["simulated_us"]))
     if recording.trace:
         warnings += recording.trace.warnings()
+    if drawn >= 0 and not recording.drawing:
+        warnings.append(f"The run ended before query {drawn}: lower measure.drawn_query.")
     warnings += misspelt_methods(scenario)
     place = getattr(type(scenario.copies.policy), "place_copy", Policy.place_copy)
     if recording.totals.get("copies_made") == 0 and place is not Policy.place_copy:

@@ -182,6 +182,9 @@ class Measure:
     """Simulated time between two rows of the tables `availability` and `traffic`."""
     trace: bool = False
     """Engine only: also write the table `trace`, with a row for each message."""
+    drawn_query: Annotated[int, Meta(ge=-1, le=10_000_000)] = -1
+    """Number of a query, from 0, whose path the plot `overlay` shows; -1: none. The mesh may have
+    up to 500 nodes."""
     copy_cost: Annotated[float, Meta(ge=0, le=1e9)] = 0.0
     """Cost of each copy of a study after the first, in messages per query: the messages that the
     copy is worth, divided by the searches for its study. Only the plot `hit-rates` counts it."""

@@ -31,7 +31,7 @@ from meshpacs_sim.lab.copy_history import CopyHistory, history_groups
 from meshpacs_sim.lab.dotted_keys import Values, as_tables, choices, plain, resolved, value_at
 from meshpacs_sim.lab.grid import Grid, SweepTable, brief, in_short
 from meshpacs_sim.lab.own_code import has_notebook_class
-from meshpacs_sim.lab.results import Format
+from meshpacs_sim.lab.results import OPTIONAL, Format
 from meshpacs_sim.lab.results import read as read_tables
 from meshpacs_sim.lab.run_folders import (
     MANIFEST_FILE,
@@ -155,7 +155,7 @@ class Sweep:
         tables = [getattr(result, name) for result in results]
         if any(table is None for table in tables):
             raise LocalFault(
-                f"A run in {self.folder} has no {name}.", "Run it with --set measure.trace=true."
+                f"A run in {self.folder} has no {name}.", f"Run it with --set {OPTIONAL[name]}."
             )
         return joined(labels, tables)
 

@@ -85,7 +85,7 @@ def _unused(scenario: Scenario) -> Iterator[tuple[str, str]]:
     if scenario.viewers.count:
         ends = "measure.queries measure.duration_s measure.half_width measure.of measure.batch"
         yield (
-            f"{ends} measure.warm_up_* measure.trace fidelity",
+            f"{ends} measure.warm_up_* measure.trace measure.drawn_query fidelity",
             "viewers.count replaces the searches",
         )
     if search in _DIRECT and values["content.replication.rule"] == "none":

@@ -132,12 +132,19 @@ def _points(summaries: Sequence[Summary]) -> list[_Point]:
 
 
 def _varying(points: Sequence[_Point], keys: Sequence[str]) -> list[str]:
-    """The keys that have several values at the points that have them."""
-    return [
-        key
-        for key in keys
-        if len({point.of([key]) for point in points if point.values.get(key) is not None}) > 1
-    ]
+    """The keys that have several values. A parameter of a search must vary within one strategy."""
+
+    def varies(key: str) -> bool:
+        within = [STRATEGY] if key.startswith("search.") and key != STRATEGY else []
+        given = [point for point in points if point.values.get(key) is not None]
+        return not _follows(given, key, within)
+
+    return [key for key in keys if varies(key)]
+
+
+def _follows(points: Sequence[_Point], key: str, others: Sequence[str]) -> bool:
+    """Whether the values of the other keys determine that of this key."""
+    return len({it.of([key, *others]) for it in points}) == len({it.of(others) for it in points})
 
 
 def _is_number(points: Sequence[_Point], key: str) -> bool:
@@ -161,17 +168,11 @@ def _along(points: Sequence[_Point], keys: Sequence[str]) -> str:
 
 def _roles(points: Sequence[_Point], along: str, keys: Sequence[str]) -> _Roles:
     """Give the other keys their roles. Keys that vary together, as in `sweep.points`, share one."""
-
-    def follows(key: str, others: Sequence[str]) -> bool:
-        return len({it.of([key, *others]) for it in points}) == len(
-            {it.of(others) for it in points}
-        )
-
     roles = _Roles(along, [], [])
     for key in sorted(keys, key=lambda key: key not in (POLICY, COPIES)):
-        if follows(key, [along]):
+        if key == along or (key != STRATEGY and _follows(points, key, [along])):
             continue
-        is_second = not roles.curves or follows(key, roles.curves)
+        is_second = not roles.curves or _follows(points, key, roles.curves)
         # A key that only some strategies have would leave panels without the others.
         is_partial = any(point.values.get(key) is None for point in points)
         (roles.curves if is_second or is_partial else roles.panels).append(key)
@@ -288,7 +289,7 @@ def _cheapest(drawn: dict[_Point, CostPoint]) -> Table:
         prices = _prices(enough[0], enough) if enough else NOTHING
         columns.append([*(cells.get(curve, "not reached") for curve in curves), prices])
     heads = ["hit rate", *(f"at least {100 * target:g} %" for target in TARGETS)]
-    names = [*curves, f"{CHOSEN.strip()}: cheapest if a copy costs"]
+    names = [*curves, f"{CHOSEN.strip()} wins if a copy costs"]
     caption = "The cheapest point that reaches a hit rate, and its cost in messages per query"
     return Table(caption, heads, [*zip(names, *columns, strict=True)])
 
@@ -300,7 +301,7 @@ def _prices(best: _Point, others: Sequence[_Point]) -> str:
         if more := other.further_copies - best.further_copies:
             even = (best.messages - other.messages) / more
             low, high = (max(low, even), high) if more > 0 else (low, min(high, even))
-    return f"{plain(low)} or more" if high == inf else f"{plain(low)} to {plain(high)}"
+    return f"{plain(low)} {'or more' if high == inf else f'to {plain(high)}'} messages"
 
 
 def _note(points: Sequence[_Point]) -> str:
@@ -315,6 +316,7 @@ def _note(points: Sequence[_Point]) -> str:
     if any(prices):
         price = " or ".join(map(plain, prices))
         note += f". Each copy after the first is assumed to cost {price} messages per query"
+        note += ". At one hit rate, further left is cheaper"
     elif any(point.further_copies for point in points):
         note += ". Making and storing copies is not counted"
     confidence = points[0].summary.group.scenario.measure.confidence

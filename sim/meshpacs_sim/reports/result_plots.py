@@ -26,6 +26,7 @@ from meshpacs_sim.reports.copy_plots import (
 )
 from meshpacs_sim.reports.fault_plots import fault_plots, time_curve
 from meshpacs_sim.reports.hit_rates import hit_rate_plots
+from meshpacs_sim.reports.overlay import overlay_plots
 from meshpacs_sim.reports.result_groups import Group, ResultFolder
 from meshpacs_sim.reports.summaries import MILLISECOND_US, ByCopies, Summary, summary_of
 from meshpacs_sim.statistics.intervals import Estimate
@@ -109,6 +110,7 @@ def _write(drawn: Plot, out: Path, form: Form) -> Path:
 def plots_of(folder: ResultFolder, summaries: Sequence[Summary]) -> Iterator[Plot]:
     """All plots for which the results have data, the most important first."""
     yield from _leading_plots(summaries)
+    yield from overlay_plots(folder.groups)
     yield from copies_kept(summaries)
     yield from _tradeoffs(summaries)
     yield from _by_copies(summaries)

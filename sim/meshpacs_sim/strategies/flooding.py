@@ -16,6 +16,7 @@ needs less memory, but it has no answers, and its nodes forward only first copie
 Not modelled: the time to search an archive, and answers that wait for each other on a link.
 """
 
+from abc import abstractmethod
 from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Annotated
@@ -49,21 +50,33 @@ NO_ANSWERS, HOLDERS_ANSWER, ALL_ANSWER = range(3)
 """The nodes that answer a flood. With `NO_ANSWERS` the caller counts the answers itself."""
 
 
+class Flooding(CompiledStrategy):
+    """Base of the strategies that only flood."""
+
+    @abstractmethod
+    def flood(self, arrays: SceneArrays, counts: SearchCounts) -> "Floods":
+        """Do all searches; returns the floods, which remember the last one."""
+
+    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+        """Flood for each search."""
+        self.flood(arrays, counts)
+
+
 @dataclass(frozen=True)
-class Everyone(CompiledStrategy):
+class Everyone(Flooding):
     """The protocol's query to all nodes: each forwards the first copy and answers, with or without
     a match (PROTOCOL 4.3, 5.5).
     """
 
-    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def flood(self, arrays: SceneArrays, counts: SearchCounts) -> "Floods":
         """Flood the connected part of the mesh around each origin."""
-        Floods(arrays, counts, resend=False, acknowledged=True, answers=ALL_ANSWER).search(
-            (UNLIMITED,)
-        )
+        floods = Floods(arrays, counts, resend=False, acknowledged=True, answers=ALL_ANSWER)
+        floods.search((UNLIMITED,))
+        return floods
 
 
 @dataclass(frozen=True)
-class Ball(CompiledStrategy):
+class Ball(Flooding):
     """The protocol's query to all nodes within `ttl` hops, none left out whatever the latencies
     (PROTOCOL 4.3).
     """
@@ -71,15 +84,15 @@ class Ball(CompiledStrategy):
     ttl: Ttl = 5
     """Maximum number of hops."""
 
-    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def flood(self, arrays: SceneArrays, counts: SearchCounts) -> "Floods":
         """Flood once for each search."""
-        Floods(arrays, counts, resend=True, acknowledged=True, answers=ALL_ANSWER).search(
-            (self.ttl,)
-        )
+        floods = Floods(arrays, counts, resend=True, acknowledged=True, answers=ALL_ANSWER)
+        floods.search((self.ttl,))
+        return floods
 
 
 @dataclass(frozen=True)
-class ExpandingRing(CompiledStrategy):
+class ExpandingRing(Flooding):
     """The protocol's floods with larger and larger TTLs, until one finds a copy (Lv et al. 2002).
 
     Lv et al. wait a fixed time for each ring (section 4.1). Here a ring ends when the protocol
@@ -101,13 +114,15 @@ class ExpandingRing(CompiledStrategy):
         if not (self.ttls and rising and self.ttls[0] >= 1 and self.ttls[-1] <= MAX_TTL):
             raise ValueError(f"ttls are {list(self.ttls)}; they must rise, from 1 to {MAX_TTL}")
 
-    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def flood(self, arrays: SceneArrays, counts: SearchCounts) -> "Floods":
         """Flood with one TTL after the other for each search."""
-        Floods(arrays, counts, resend=True, acknowledged=True, answers=ALL_ANSWER).search(self.ttls)
+        floods = Floods(arrays, counts, resend=True, acknowledged=True, answers=ALL_ANSWER)
+        floods.search(self.ttls)
+        return floods
 
 
 @dataclass(frozen=True)
-class TtlFlood(CompiledStrategy):
+class TtlFlood(Flooding):
     """Gnutella's flood up to `ttl` hops: nodes forward only the first copy, and only holders answer
     (Gnutella 0.4).
 
@@ -119,11 +134,11 @@ class TtlFlood(CompiledStrategy):
     ttl: Annotated[int, Meta(ge=1, le=10_000)] = 7
     """Maximum number of hops."""
 
-    def count_searches(self, arrays: SceneArrays, counts: SearchCounts) -> None:
+    def flood(self, arrays: SceneArrays, counts: SearchCounts) -> "Floods":
         """Flood once for each search."""
-        Floods(arrays, counts, resend=False, acknowledged=False, answers=HOLDERS_ANSWER).search(
-            (self.ttl,)
-        )
+        floods = Floods(arrays, counts, resend=False, acknowledged=False, answers=HOLDERS_ANSWER)
+        floods.search((self.ttl,))
+        return floods
 
 
 # Columns of a node: the last flood that asked it and the largest TTL that it accepted in it; the
@@ -164,6 +179,8 @@ class Floods:
         self.clock: Word = 0
         """When the last flood ended."""
         self._number = 0
+        self._last_ttl = 0
+        self._last_waves = 0
 
     def search(self, ttls: tuple[int, ...]) -> None:
         """For each search, flood with each TTL in turn until one flood finds a copy."""
@@ -187,7 +204,28 @@ class Floods:
         _return_answers(*shared, self.waves[:count], answers, started)
         self.clock = max(last, self.waves[0, _CLOSES])
         self._number += 1
+        self._last_ttl = ttl
+        self._last_waves = int(count)
         return int(count)
+
+    def arrivals(self) -> list[tuple[int, int, int]]:
+        """Sender, receiver and hop of each Ask of the last flood: first arrivals, then the rest.
+
+        Duplicates are not queued during a flood, so they are derived from its waves here.
+        """
+        arrays = self._arrays
+        waves = self.waves[: self._last_waves].tolist()
+        first = [(waves[it[PARENT]][NODE], it[NODE], it[DEPTH]) for it in waves if it[NEW]]
+        every = [
+            (wave[NODE], end, wave[DEPTH] + 1)
+            for wave in waves
+            if wave[DEPTH] < self._last_ttl
+            for end in arrays.ends[
+                arrays.starts[wave[NODE]] : arrays.starts[wave[NODE] + 1]
+            ].tolist()
+            if arrays.up[end] and (wave[PARENT] < 0 or end != waves[wave[PARENT]][NODE])
+        ]
+        return [*dict.fromkeys(first + every)]
 
 
 @compiled

@@ -152,6 +152,7 @@ def test_the_same_results_give_the_same_bytes(page: str) -> None:
 def test_all_plots_with_data_are_drawn(outline: Outline) -> None:
     titles = [str(each["aria-label"]).split(". ")[0] for each in outline.of("svg")]
     assert titles == [
+        "Hit rate against messages",
         "Success and cost",
         "Success by number of copies",
         "Queries that found a copy online, by size",

@@ -104,17 +104,17 @@ def test_a_sweep_over_the_ttl_with_copies_draws_the_hit_rates_of_rare_studies(tm
     folder = ResultFolder.load(out)
     plots = plots_of(folder, [summary_of(group) for group in folder.groups])
     by_messages, drawn = next(plots), next(plots)
-    assert "default search, square-root leases and cache, hit rate" in by_messages.description
-    assert "no replication, hit rate of rare studies by messages" in by_messages.description
+    assert "holders), default search: " in by_messages.description
+    assert "no replication, TTL 1: " in by_messages.description
     assert "no replication, hit rate of rare studies by TTL (hops)" in drawn.description
     for axes in by_messages.figure.axes:
         assert axes.get_xscale() == "log"
         ticks = [tick.get_text().splitlines()[0] for tick in axes.get_xticklabels()]
         assert ticks == ["TTL 1", "TTL 2"]
         assert sum(text.get_text().startswith("default search") for text in axes.texts) == 1
-        none, real = (it for it in axes.containers if "default search" not in it.get_label())
+        none, real = axes.get_legend_handles_labels()[0]
         assert real.get_label().startswith("as real nodes")
-        assert real.lines[0].get_linewidth() > none.lines[0].get_linewidth()
+        assert real.get_linewidth() > none.get_linewidth()
     for axes in drawn.figure.axes:
         assert len(axes.get_legend_handles_labels()[1]) == 2
         assert all(tick == round(tick) for tick in axes.get_xticks())
@@ -137,5 +137,6 @@ def test_each_value_of_a_second_swept_key_has_its_curve_over_the_ttl(tmp_path, g
     by_messages = next(plots_of(folder, [summary_of(group) for group in folder.groups]))
     for axes in by_messages.figure.axes:
         assert axes.get_xscale() == "log"
-        curves = {it.get_label(): len(it.lines[0].get_xdata()) for it in axes.containers}
-        assert curves == {f"no replication, {value}": 2 for value in words}
+        lines, _ = axes.get_legend_handles_labels()
+        curves = {line.get_label(): len(line.get_xdata()) for line in lines}
+        assert curves == dict.fromkeys(words, 2)

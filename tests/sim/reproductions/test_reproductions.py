@@ -9,7 +9,11 @@ from meshpacs.common.errors import LocalFault
 from meshpacs_sim.cli import main
 from meshpacs_sim.figures.figure import percent, plain
 from meshpacs_sim.graphs.random_graphs import regular
+from meshpacs_sim.lab import sweep
+from meshpacs_sim.reports.result_groups import ResultFolder
+from meshpacs_sim.reports.summaries import summary_of
 from meshpacs_sim.reproductions import (
+    branching,
     bubblestorm,
     demers1987,
     digests,
@@ -76,6 +80,18 @@ def test_the_mean_field_recursion_has_the_known_first_and_last_values() -> None:
     assert asked[1] == pytest.approx(9, rel=1e-3)
     assert asked[2] == pytest.approx(9 + 56, rel=5e-3)
     assert asked[-1] == pytest.approx(10_000, rel=1e-3)
+
+
+def test_a_short_flood_in_a_large_mesh_has_the_hit_rate_of_a_tree() -> None:
+    rate = branching.hit_rate(size=10**6, degree=4, ttl=3, copies=2)
+    assert rate == pytest.approx(2 * (4 + 12 + 36) / 10**6, rel=1e-3)
+    assert branching.hit_rate(size=100, degree=4, ttl=99, copies=2) == pytest.approx(1, abs=0.01)
+
+
+def test_hit_rates_of_hop_or_copy_are_those_of_a_branching_process(tmp_path: Path) -> None:
+    sweep("hop-or-copy", {"search.ttl": [6], "content.copies": [[1], [2]]}, out=tmp_path, jobs=1)
+    findings = branching.compare([summary_of(it) for it in ResultFolder.load(tmp_path).groups])
+    assert [finding.passed for finding in findings] == [True, True]
 
 
 def test_small_meshes_are_close_to_the_formulas_for_large_ones() -> None:

@@ -1,0 +1,57 @@
+"""Collects the table `overlay`: the links, the holders and the path of `measure.drawn_query`."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import pyarrow as pa
+
+MAX_DRAWN_NODES = 500
+"""Largest mesh that is drawn; a larger one is not readable, and its layout takes minutes."""
+
+OVERLAY = pa.schema(
+    [("what", pa.string()), ("node", pa.int32()), ("peer", pa.int32()), ("hop", pa.int32())]
+)
+"""One row for each link, marked node and arrival of the query. Unused numbers are -1."""
+
+
+class QueryArrival(NamedTuple):
+    """A message that has brought the query to a node."""
+
+    sender: int
+    receiver: int
+    hop: int
+    """The number of links from the origin; 0 if the message does not tell."""
+
+
+@dataclass
+class QueryDrawing:
+    """The mesh at the start of one query, and the messages that spread the query."""
+
+    origin: int
+    """-1 if nobody was online to ask."""
+    links: Sequence[tuple[int, int]]
+    offline: Sequence[int]
+    holders: Sequence[int]
+    arrivals: list[QueryArrival] = field(default_factory=list)
+    """A node's first one brought it the query, and all later ones are duplicates."""
+    receivers: Sequence[int] = ()
+    """The nodes that received any message, for a strategy that keeps no path."""
+
+    def table(self) -> Any:
+        """The rows, as a pyarrow table."""
+        marked = {
+            "origin": [self.origin] if self.origin >= 0 else [],
+            "holder": self.holders,
+            "offline": self.offline,
+            "receiver": self.receivers,
+        }
+        rows = [(what, node, -1, -1) for what, nodes in marked.items() for node in nodes]
+        rows += [("link", node, peer, -1) for node, peer in self.links]
+        first_hops = {self.origin: 0}
+        for sender, receiver, told in self.arrivals:
+            hop = told or first_hops.get(sender, 0) + 1
+            rows.append(("duplicate" if receiver in first_hops else "query", sender, receiver, hop))
+            first_hops.setdefault(receiver, hop)
+        columns = [dict(zip(OVERLAY.names, row, strict=True)) for row in rows]
+        return pa.Table.from_pylist(columns, OVERLAY)
