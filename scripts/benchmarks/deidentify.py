@@ -46,6 +46,7 @@ def bench(context: BenchmarkContext) -> list[Figure]:
 
 def _command(folder: Path, count: int, comparison: Comparison) -> None:
     command = [sys.executable, "-m", "meshpacs.cli", "deidentify", "images", "copies", "--json"]
+    command += ["--allow-faces", "CT", "--allow-faces", "MR"]  # the series may show a head
     settle_system(count)
     before = os.times()
     with Stopwatch() as watch:
