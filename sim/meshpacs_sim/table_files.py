@@ -159,9 +159,14 @@ def table_lines(
 
 
 def _comment_in(line: str) -> re.Match[str] | None:
-    """The start of a line's comment. Within a quoted cell, `#` begins one only at its start."""
+    """The start of a line's comment. Within a quoted cell, `#` begins one only at its start.
+
+    A name such as `Site #1` has no comment: spreadsheets do not quote it.
+    """
     for found in _COMMENT.finditer(line):
         before = line[: found.start()]
+        if before.rstrip(" ")[-1:].isalpha() and line[found.end() :][:1].isdigit():
+            continue
         if before.count('"') % 2 == 0 or not before.rpartition('"')[2].strip():
             return found
     return None

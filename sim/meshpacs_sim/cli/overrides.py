@@ -12,6 +12,8 @@ from meshpacs_sim.cli.options import Decorator
 from meshpacs_sim.lab.grid import Grid, Overrides, SweepTable
 from meshpacs_sim.lab.scenario import Scenario, make_paths_absolute
 
+GRAPH_SUFFIXES = frozenset({".graphml", ".gml", ".edges", ".edgelist", ".csv", ".tsv"})
+
 SEEDS = "sweep.seeds"
 
 
@@ -104,6 +106,11 @@ def scenario_with(scenario: Path, overrides: Overrides) -> Scenario:
     Raises:
         LocalFault: a key or a value is wrong, or a key has several values.
     """
+    if {*map(str.lower, scenario.suffixes)} & GRAPH_SUFFIXES and scenario.suffix != ".toml":
+        raise LocalFault(
+            f"{scenario} seems to be a graph, but this command takes a scenario.",
+            f'Give it `first-look --set \'mesh.topology={{kind="snap", file="{scenario}"}}\'`.',
+        )
     if SEEDS in overrides:
         raise LocalFault(f"{SEEDS} is only for a sweep.", "Use `meshpacs-sim sweep`, or set seed.")
     for key, values in overrides.items():

@@ -46,6 +46,7 @@ DIGITS_MOST = 18
 END_COLUMNS = (
     ("source", "target"), ("source", "destination"), ("from", "to"), ("src", "dst"),
     ("fromnodeid", "tonodeid"), ("node1", "node2"), ("node_1", "node_2"), ("v1", "v2"), ("u", "v"),
+    ("origin", "destination"), ("node_a", "node_b"), ("von", "nach"), ("quelle", "ziel"),
 )  # fmt: skip
 """Usual titles of the columns with the two nodes."""
 
@@ -57,6 +58,7 @@ _NO_NAME = re.compile(
 _ATTRIBUTES = re.compile(r"""[\s,;]"?\{(?:['"].*)?\}"?\s*$""")
 _ATTRIBUTE = re.compile(r"""['"]([^'"]+)['"]+: *(?:np\.\w+\()?['"]*([^,'")}]*)""")
 _QUOTED = re.compile(r'"[^"]*"')
+_TUPLE = re.compile(r'(?<![^\s,;])\([^()"]*,[^()"]*\)(?![^\s,;])')
 
 
 class _NamedNode(Exception):
@@ -166,6 +168,7 @@ class _Reader:
         if "{" in text and (found := _ATTRIBUTES.search(text)):
             attributes = dict(_ATTRIBUTE.findall(found[0]))
             text = text[: found.start()]
+        text = _with_quoted_tuples(text)
         cells = split_cells(text, self._separator) if self._named else number_cells(text)
         while len(cells) > 2 and not cells[-1]:
             cells.pop()
@@ -174,7 +177,7 @@ class _Reader:
     def _common_separator(self) -> str | None:
         """The separator of most lines; None for spaces. One line cannot tell: names have them."""
         sample = islice(table_lines(self._path, LINE_MOST), 2 * MAX_TITLE_ROWS)
-        lines = [_QUOTED.sub("", _ATTRIBUTES.sub("", text)) for _, text in sample]
+        lines = [_QUOTED.sub("", _with_quoted_tuples(_ATTRIBUTES.sub("", it))) for _, it in sample]
         for separator in "\t;,":
             if 2 * sum(separator in line for line in lines) > len(lines):
                 return separator
@@ -317,6 +320,11 @@ class _Reader:
         if not self._named:
             return cell.isdigit()
         return cell in self._indexes or not (is_decimal(cell) or cell.lower() in NOT_MEASURED)
+
+
+def _with_quoted_tuples(text: str) -> str:
+    """Quote nodes such as `(0, 1)`, as networkx writes those of a grid."""
+    return _TUPLE.sub(r'"\g<0>"', text) if text.startswith("(") else text
 
 
 def _is_digits(cell: str) -> bool:

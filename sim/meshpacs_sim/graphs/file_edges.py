@@ -64,7 +64,8 @@ def latency_of(value: object, place: str) -> float:
     if not is_decimal(text) or _THOUSANDS.fullmatch(text) or text.startswith("-"):
         raise LocalFault(
             f"{place}: {text[:60]!r} is not a latency.",
-            "Write a number from 0 with a decimal point and no unit, or leave the value out.",
+            "Write a number from 0 with a decimal point and no unit, or leave the value out. "
+            "If it is a part of a name, quote the name, or separate the columns by commas.",
         )
     return float(text.replace(",", "."))
 

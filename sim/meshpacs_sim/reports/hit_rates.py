@@ -301,7 +301,9 @@ def _prices(best: _Point, others: Sequence[_Point]) -> str:
         if more := other.further_copies - best.further_copies:
             even = (best.messages - other.messages) / more
             low, high = (max(low, even), high) if more > 0 else (low, min(high, even))
-    return f"{plain(low)} {'or more' if high == inf else f'to {plain(high)}'} messages"
+    if high == inf:  # a point with fewer copies may lie beyond the sweep
+        return f"{plain(low)} or more, in this sweep"
+    return f"{plain(low)} to {plain(high)} messages"
 
 
 def _note(points: Sequence[_Point]) -> str:

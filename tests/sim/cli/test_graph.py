@@ -1,5 +1,6 @@
 """`meshpacs-sim graph`."""
 
+import shlex
 from pathlib import Path
 
 import pytest
@@ -59,3 +60,11 @@ def test_a_wrong_scenario_is_refused(tmp_path: Path, capsys: pytest.CaptureFixtu
     path.write_text("[mesh]\nsize = 0\n")
     assert main.run(["graph", str(path)]) == main.BROKEN
     assert "mesh.size" in capsys.readouterr().err
+
+
+def test_a_graph_in_place_of_a_scenario_gets_the_command_that_reads_it(tmp_path, capsys):
+    path = tmp_path / "mine.csv"
+    path.write_text("".join(f"n{node},n{node + 1}\n" for node in range(99)))
+    assert main.run(["graph", str(path)]) != 0
+    advice = " ".join(capsys.readouterr().err.split()).split("`")[1]
+    assert main.run(["graph", *shlex.split(advice)]) == 0

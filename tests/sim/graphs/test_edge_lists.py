@@ -253,3 +253,21 @@ def test_a_written_list_has_the_names_and_latencies(tmp_path):
     again = read_graph(tmp_path / "written", latency="latency")
     assert again.names == graph.names == ["Ward #2", "a, b", 'the "Lab"']
     assert again.latencies_us.tolist() == graph.latencies_us.tolist()
+
+
+def test_a_number_sign_in_a_name_begins_no_comment(tmp_path):
+    path = tmp_path / "sites.csv"
+    path.write_text("Von,Nach,delay\nHub,Site #1,5\nSite #2,Hub,6 # slow\n")
+    graph = read_graph(path, latency="delay")
+    assert graph.names == ["Hub", "Site #1", "Site #2"]
+    assert (graph.latencies_us.tolist(), graph.notes) == ([5000, 6000, 5000, 6000], [])
+
+
+@pytest.mark.parametrize("data", [False, True])
+@pytest.mark.parametrize("delimiter", " ,\t")
+def test_the_nodes_of_a_grid_keep_their_coordinates(tmp_path, data, delimiter):
+    grid = nx.grid_2d_graph(4, 4)
+    nx.write_edgelist(grid, tmp_path / "grid", data=data, delimiter=delimiter)
+    graph = read_graph(tmp_path / "grid")
+    assert (graph.names, graph.notes) == ([str(node) for node in grid], [])
+    assert graph.csr.edge_count == 24

@@ -115,7 +115,10 @@ def test_the_plot_says_that_copies_are_not_counted_unless_they_have_a_cost():
 
 @pytest.mark.parametrize(
     ("cost", "winner", "prices"),
-    [(50, "2 copies, ▸ TTL 2: 150", "0 to 9 900"), (20_000, "1 copy, ▸ TTL 4", "9 900 or more")],
+    [
+        (50, "2 copies, ▸ TTL 2: 150", "0 to 9 900 messages"),
+        (20_000, "1 copy, ▸ TTL 4", "9 900 or more, in this sweep"),
+    ],
 )
 def test_the_cost_of_a_copy_moves_its_curve_and_decides_the_cheapest_point(cost, winner, prices):
     (plot,) = plots(HOP_OR_COPY, base=BASE.vary({"measure.copy_cost": cost}))
@@ -123,5 +126,5 @@ def test_the_cost_of_a_copy_moves_its_curve_and_decides_the_cheapest_point(cost,
     assert drawn["2 copies"] == [messages + cost for messages in drawn["1 copy"]]
     words = " ".join(plot.description.split())
     assert winner in words
-    assert f"wins if a copy costs, {prices} messages" in words
+    assert f"wins if a copy costs, {prices}" in words
     assert words.count("not reached") == 2  # one copy finds half at most
