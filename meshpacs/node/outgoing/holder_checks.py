@@ -245,8 +245,8 @@ class HolderChecks(Component):
         `can_warn` says that the caller tells its client which members have not answered. If nothing
         suggests that instances are lacking, it then waits only for `BRIEF_WAIT_S`.
 
-        `for_client` allows an early check. It is only for WADO-RS, C-GET and C-MOVE, which a client
-        can repeat. A report, letter, export or referral would lack a late series for good.
+        `for_client` allows an earlier check. It is only for WADO-RS, C-GET and C-MOVE, which a
+        client can repeat. A report, letter, export or referral would lack a late series for good.
 
         Raises:
             MeshError: the mesh cannot be asked, and the selection is not complete here.
@@ -300,7 +300,7 @@ class HolderChecks(Component):
             return has_all and not local.has_unlisted and not any(map(may_add, states))
 
         # An earlier check is shared only while nothing suggests that the selection has grown.
-        check = self._earlier_check(selection, for_client=for_client)
+        check = self._earlier_check(selection) if for_client else None
         may_share = seems_complete(check) and self._are_settled(local, selection.series)
         if check is None or not may_share:
             check = self._begin(uid, is_early=False)
@@ -325,15 +325,14 @@ class HolderChecks(Component):
         may_lack = has_silent_part or check.fault is not None
         return CheckResult(differing, check.report, may_lack, check.rows)
 
-    def _earlier_check(self, selection: Selection, *, for_client: bool) -> _Check | None:
+    def _earlier_check(self, selection: Selection) -> _Check | None:
         """The check that is recent enough for a retrieval, if any. It uses up an early check."""
         uid = selection.study_uid
         candidates = []
         last = self._checks.get(uid)
-        is_allowed = last and last.age_s < SHARED_S and (for_client or not last.is_early)
-        if last and is_allowed and selection.series:
+        if last and last.age_s < SHARED_S and selection.series:
             candidates.append(last)
-        if for_client and (early := self._early.get(uid)) and not early.is_used:
+        if (early := self._early.get(uid)) and not early.is_used:
             early.is_used = True  # so that "retrieve again" asks again
             candidates.append(early)
         return next((check for check in candidates if not check.is_outdated), None)

@@ -245,6 +245,14 @@ async def delivery(north):
     return len((await north.move(for_client=False)).arrivals_s) == 4
 
 
+@simulated
+async def test_a_zip_file_of_a_series_shares_no_check_with_a_viewer(north, south):
+    await north.wado()
+    await south.receive(3)
+    assert (await north.get(SERIES, accept="application/zip")).status == 200
+    assert len(north.node.context.archive.study_entries(STUDY)) == 4
+
+
 @pytest.mark.parametrize(
     "is_complete",
     [report_series, search_of_reports_and_letters, export, zip_file, referral, delivery],
@@ -289,8 +297,12 @@ async def test_c_find_and_c_get_find_the_part_of_a_separate_practice(tmp_path):
         async with connected(three.west.service, pairs=pairs) as requestor:
             # The check may reach a member before the search that names the patient.
             checks = three.west.service.holder_checks
-            await checks.prepare_search(parse_query([BY_UID], Level.STUDY))
-            await until(lambda: (check := checks._early.get(STUDY)) and check.ended.is_set())
+
+            async def is_checked():  # a changed setting that arrives late drops the check
+                await checks.prepare_search(parse_query([BY_UID], Level.STUDY))
+                return (check := checks._early.get(STUDY)) and check.ended.is_set()
+
+            await until(is_checked)
             assert len((await find(requestor, Level.IMAGE, keys))[0]) == 2
             assert (
                 len((await get(requestor, parse_query([BY_UID], Level.STUDY).keys)).instances) == 2

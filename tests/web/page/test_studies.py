@@ -106,6 +106,21 @@ def test_an_upload_of_several_requests_counts_each_file_and_asks_for_each_patien
     assert sorted(problem[:4] for problem in problems) == ["021:", "030:"]
 
 
+def test_a_cancelled_upload_counts_the_files_that_it_has_not_sent(nodes, open_page, tmp_path):
+    files = [instance(300 + number, study=HERE) for number in range(4)]
+    files[1] = changed(instance(1, study="1.2.826.0.1.83"), PatientID="83")
+    for number, file in enumerate(files):
+        (tmp_path / f"{number}.dcm").write_bytes(file)
+    page = open_page(nodes[0], "/upload", role="staff")
+    page.locator("input[multiple]").set_input_files(sorted(tmp_path.glob("*.dcm")))
+    page.get_by_label("A patient of this clinic").check()
+    page.get_by_role("button", name="Store the images").click()
+    page.get_by_label("A patient of this clinic").and_(page.locator(":not(:checked)")).wait_for()
+    page.get_by_role("button", name="Cancel").click()
+    result = page.get_by_text("did not reach the node").inner_text()
+    assert sum(map(int, re.findall(r"\d+", result))) == len(files)
+
+
 def test_a_zip_bomb_is_refused_as_by_an_import(nodes, open_page, tmp_path):
     with zipfile.ZipFile(tmp_path / "bomb.zip", "w", zipfile.ZIP_DEFLATED) as file:
         file.writestr("1", instance(5, study=HERE) + bytes(MAX_HEADER_BYTES))

@@ -89,6 +89,10 @@ async function upload(files) {
   drop.inert = true;
   problems.replaceChildren();
   const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], studies: new Map(), stored: 0, unchanged: 0, conflict: 0, refused: 0, unsent: 0, skipped: 0 };
+  const stop = (error) => {
+    sent.cancelled = true;
+    if (error.message) note(error.message, "bad");
+  };
   try {
     const all = [];
     for (const [name, open] of files) {
@@ -111,10 +115,10 @@ async function upload(files) {
       }
       await sendFiles(batch, sent);
     };
-    await Promise.all(Array.from({ length: AT_ONCE }, sendNext));
+    await Promise.all(Array.from({ length: AT_ONCE }, () => sendNext().catch(stop)));
+    if (sent.studies.size) sent.unsent += all.length - sent.done; // after Cancel, a study may be incomplete
   } catch (error) {
-    sent.cancelled = true;
-    if (error.message) note(error.message, "bad");
+    stop(error);
   }
   showResult(sent);
   drop.inert = false;
