@@ -54,7 +54,7 @@ def decode_frame(source: bytes, runner: "DecodeRunner") -> memoryview:
     header = jpeg_header(source)
     size = runner.rows, runner.columns, runner.samples_per_pixel
     if header is None or (header.rows, header.columns, header.samples) != size:
-        raise ValueError("The stream has another size than the image.")
+        raise ValueError("The size of the stream differs from that of the image.")
     runner.set_option("planar_configuration", 0)  # the attribute says nothing here (PS3.5 8.2.1)
     scan = find_segment(source, SCAN)
     has_end = source.rfind(END) >= scan.stop
