@@ -49,8 +49,8 @@ from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.config_file import FIELDS, ConfigFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.logs import set_up_logs
-from meshpacs.node.health.disks import mount_worker
 from meshpacs.node.startup import open_node
+from meshpacs.operation.health.disks import mount_worker
 from meshpacs.upgrades.steps import NODE_STEPS, run_steps, upgrade
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.app import web_app

@@ -20,6 +20,7 @@ def tables() -> dict[str, list[Row]]:
     return {
         "layers": [heading, *_parts(ROOT, "meshpacs", "meshpacs.mesh")],
         "core": [heading, *_parts(ROOT, "meshpacs.node")],
+        "operation": [heading, *_parts(ROOT, "meshpacs.operation")],
         "features": [heading, *_parts(ROOT, "meshpacs.features")],
         "simulator": [heading, *_parts(ROOT / "sim", "meshpacs_sim")],
     }

@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from meshpacs.common.problem_kinds import ProblemKind
-from meshpacs.node.health.kind_words import kind_name, kind_words
+from meshpacs.operation.health.kind_words import kind_name, kind_words
 
 PAGE = (Path(__file__).parents[1] / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from meshpacs.node.health.health_sharing import ASSESS_S
+from meshpacs.operation.health.health_sharing import ASSESS_S
 from testbed.nodes import NodeProcess, free_ports
 from tests.waiting import HANG_S, until
 

@@ -1,8 +1,8 @@
 """`UnreadableImages`: the images that could not be read, although their disk or bucket works.
 
 Unlike a lost image, such an image stays in the index: its bytes may be intact. Any reader that
-meets such an image lists it, even a backup in another process, and `node/repair/image_repair.py`
-reads it again.
+meets such an image lists it, even a backup in another process, and
+`operation/repair/image_repair.py` reads it again.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -9,7 +9,7 @@ from meshpacs.common.problems import Problem
 
 
 class ProblemKind(IntEnum):
-    """A code never changes its meaning. `node/health/kind_words.py` has the words for each."""
+    """A code never changes its meaning. `operation/health/kind_words.py` has the words for each."""
 
     OTHER = 0
     BACKUP_FAILED = 1

@@ -10,14 +10,15 @@ from meshpacs.features.questions import set_up as questions
 from meshpacs.features.reports import set_up as reports
 from meshpacs.features.research import set_up as research
 from meshpacs.features.sharing import set_up as sharing
-from meshpacs.node.service import NodeService
+from meshpacs.operation.operated_node import OperatedNode
 
 
-class WholeNode(NodeService):
+class WholeNode(OperatedNode):
     """The node that `meshpacs up` runs. Routes and views find the features by these attributes."""
 
-    def set_up_features(self) -> None:
+    def set_up(self) -> None:
         """Set up each feature after those that it uses."""
+        super().set_up()
         self.migration = migration.set_up(self)
         self.prefetch = prefetch.set_up(self, self.migration)
         self.kept_searches = self.prefetch.kept_searches

@@ -9,11 +9,11 @@ from pathlib import Path
 
 from meshpacs.common.disk import remove_file, sync_folder
 from meshpacs.common.errors import Damaged, MeshError
-from meshpacs.node.backup.old_home import FormerList, read_former
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.sqlite_store import open_sqlite
 from meshpacs.node.restrictions.emergency_file import EmergencyFile, OpenEmergencies
 from meshpacs.node.restrictions.table import DecisionTable, Objection, Purpose, add_unreleased
+from meshpacs.operation.backup.old_home import FormerList, read_former
 
 UNRELEASED_SCHEMA = """
 CREATE TABLE IF NOT EXISTS unreleased (key INTEGER PRIMARY KEY, study_uid TEXT NOT NULL);

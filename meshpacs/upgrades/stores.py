@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 
 from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
-from meshpacs.node.backup.catalog import add_note_columns
 from meshpacs.node.core.home import Home
 from meshpacs.node.readers import grants
+from meshpacs.operation.backup.catalog import add_note_columns
 from meshpacs.upgrades.databases import change, select, tables
 
 

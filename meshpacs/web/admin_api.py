@@ -31,22 +31,22 @@ from meshpacs.features.research.reviews import routes as reviews
 from meshpacs.features.research.teaching import routes as teaching
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit import routes as audit
-from meshpacs.node.backup import routes as backup
 from meshpacs.node.core.routes import Route, SendEvents
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.corrections import routes as corrections
 from meshpacs.node.disk_space import routes as disk_space
 from meshpacs.node.erasure import routes as erasure
-from meshpacs.node.health import routes as health
 from meshpacs.node.membership import routes as membership
 from meshpacs.node.ownership import routes as ownership
 from meshpacs.node.patients import routes as patients
 from meshpacs.node.rejections import routes as rejections
-from meshpacs.node.repair import routes as repair
 from meshpacs.node.replication import routes as replication
 from meshpacs.node.restrictions import routes as restrictions
-from meshpacs.node.s3 import routes as s3
 from meshpacs.node.search import routes as search
+from meshpacs.operation.backup import routes as backup
+from meshpacs.operation.health import routes as health
+from meshpacs.operation.repair import routes as repair
+from meshpacs.operation.s3 import routes as s3
 from meshpacs.web import admin_files, admin_node_routes
 from meshpacs.web.admin_authentication import AccessMiddleware
 from meshpacs.web.admin_json import EventStream, FileStream, read_json

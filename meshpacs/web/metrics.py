@@ -10,9 +10,9 @@ from starlette.types import Receive, Scope, Send
 from meshpacs.common.ids import SECOND
 from meshpacs.features.forwarding.views import UNSENT, RuleView, State
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.health.clinic_views import ClinicsView, ClinicView
-from meshpacs.node.health.views import CounterView, PeerState, PeerView, StatusView
 from meshpacs.node.replication.views import CopiesView, PopularStudyView
+from meshpacs.operation.health.clinic_views import ClinicsView, ClinicView
+from meshpacs.operation.health.views import CounterView, PeerState, PeerView, StatusView
 from meshpacs.web.callers import Callers
 from meshpacs.web.error_responses import ErrorHandler
 

@@ -27,16 +27,6 @@ from meshpacs.node.corrections.views import (
 )
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.erasure.views import DeleteView, EraseView, ErasureView, HoldView, TracesView
-from meshpacs.node.health.views import (
-    ArchiveView,
-    HealthView,
-    PeerState,
-    PeerView,
-    QueryCopyView,
-    QueryTraceView,
-    RosterView,
-    StatusView,
-)
 from meshpacs.node.membership.views import AwayView, DepartureView, InviteView
 from meshpacs.node.patients.views import LinkView, PatientLink, PatientView
 from meshpacs.node.replication.views import (
@@ -57,6 +47,16 @@ from meshpacs.node.study_state.views import (
     StudyStateView,
 )
 from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
+from meshpacs.operation.health.views import (
+    ArchiveView,
+    HealthView,
+    PeerState,
+    PeerView,
+    QueryCopyView,
+    QueryTraceView,
+    RosterView,
+    StatusView,
+)
 from meshpacs.query.query import MemberAnswer, Status
 
 PAGE = "".join(

@@ -160,7 +160,7 @@ def test_ctrl_c_says_what_was_done_and_how_to_go_on(
     monkeypatch.setattr(Client, "lines", lines)
     monkeypatch.setattr(Client, "post", lambda *_, **__: view)
     monkeypatch.setattr(Client, "get", lambda _, path: view if path == "/v1/s3" else ctrl_c())
-    monkeypatch.setattr("meshpacs.node.s3.setup.S3Setup.move_back", lambda _: None)
+    monkeypatch.setattr("meshpacs.operation.s3.bucket_setup.S3Setup.move_back", lambda _: None)
     monkeypatch.setattr("time.sleep", ctrl_c)
     assert run([*command.split(), "--home", str(create_home(tmp_path).folder)]) == INTERRUPTED
     assert capsys.readouterr().err.splitlines()[-1].startswith(f"Interrupted. {words}".strip())

@@ -21,7 +21,7 @@ from meshpacs.client import StoreReport
 from meshpacs.client import node as client_node
 from meshpacs.common.patient_id import PatientId
 from meshpacs.errors import IncompleteWarning, LocalFault, SharedIdWarning, Unavailable
-from meshpacs.node.health.views import PeerState
+from meshpacs.operation.health.views import PeerState
 from tests.admin_client.test_run_as_service import serve_commands, unix_only
 from tests.cli.served_node import create_home, run
 from tests.mesh.fetching.fetch_nodes import instance

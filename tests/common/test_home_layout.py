@@ -33,21 +33,21 @@ from meshpacs.dicom.tls_key_store import (
     read_trusted,
 )
 from meshpacs.dicom.x509_certificates import make_certificate
-from meshpacs.node.backup import protected_files
-from meshpacs.node.backup.backup import (
+from meshpacs.node.core.home import Home
+from meshpacs.node.core.pending_changes import pending_changes
+from meshpacs.node.restrictions.table import Purpose
+from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.operation.backup import protected_files
+from meshpacs.operation.backup.backup import (
     back_up,
     backups_made,
     encrypted_backups,
     key_files,
     on_archive_disk,
 )
-from meshpacs.node.backup.folder import BackupFolder
-from meshpacs.node.backup.old_home import OldHome
-from meshpacs.node.backup.restore import restore
-from meshpacs.node.core.home import Home
-from meshpacs.node.core.pending_changes import pending_changes
-from meshpacs.node.restrictions.table import Purpose
-from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.operation.backup.folder import BackupFolder
+from meshpacs.operation.backup.old_home import OldHome
+from meshpacs.operation.backup.restore import restore
 from meshpacs.web.page.studies.study_filters import kept_filters
 from meshpacs.web.sharing.shares import Shares
 from meshpacs.web.tokens import read_tokens
@@ -55,7 +55,6 @@ from meshpacs.web.users import read_users
 from meshpacs.web.viewer_package import ViewerFiles
 from tests.costs import sampled
 from tests.features.migration.old_pacs import OldPacs, attach, migrate
-from tests.node.backup.test_coding import visible_bytes
 from tests.node.used_home import (
     PATIENT,
     add_step,
@@ -65,6 +64,7 @@ from tests.node.used_home import (
     use_everything,
 )
 from tests.node.whole_nodes import local_mesh
+from tests.operation.backup.test_coding import visible_bytes
 
 H = HomeLayout
 

@@ -24,7 +24,6 @@ from meshpacs.features.forwarding.forwarding import Forwarding
 from meshpacs.features.prefetch.prefetcher import Prefetcher
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.audit_requests import AuditRequests
-from meshpacs.node.backup.partial_restore import Backups, RestoredImages
 from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.core.revision import Revision
 from meshpacs.node.corrections.corrections import Corrections
@@ -35,10 +34,6 @@ from meshpacs.node.erasure.expired_studies import ExpiredStudies
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import LocalDeletion
 from meshpacs.node.erasure.views import ErasedPatient, EraseView, ExpiredErasure
-from meshpacs.node.health.clinics_health import ClinicsHealth
-from meshpacs.node.health.health_reporter import HealthReporter
-from meshpacs.node.health.overlay import overlay_of
-from meshpacs.node.health.status_reporter import StatusReporter
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored
 from meshpacs.node.local_ids.id_search import IdSearches
 from meshpacs.node.membership.membership import Membership
@@ -47,7 +42,6 @@ from meshpacs.node.membership.views import AwayView, DepartureView, MemberView
 from meshpacs.node.outgoing.data_set import Piece, data_set_of, in_memory, needs_padding
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.repair.own_studies import OwnStudies, OwnStudiesView
 from meshpacs.node.replication.clean_stop import CleanStop
 from meshpacs.node.replication.popular_studies import PopularStudies
 from meshpacs.node.replication.replicator import Replicator
@@ -56,11 +50,16 @@ from meshpacs.node.replication.views import DiskProgress
 from meshpacs.node.storage_commitment import SCHEMA, CommitmentResult, CommitmentStore
 from meshpacs.node.study_state.states import StudyStates
 from meshpacs.node.worklist.performed_steps import PerformedSteps
+from meshpacs.operation.backup.partial_restore import Backups, RestoredImages
+from meshpacs.operation.health.clinics_health import ClinicsHealth
+from meshpacs.operation.health.health_reporter import HealthReporter
+from meshpacs.operation.health.overlay import overlay_of
+from meshpacs.operation.health.status_reporter import StatusReporter
+from meshpacs.operation.repair.own_studies import OwnStudies, OwnStudiesView
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.merge import Progress, QueryResult
 from meshpacs.query.order import position_of
 from meshpacs.query.query import CompletenessReport, Position, Query, Scope
-from tests.node.health.sample_clinics import with_south
 from tests.node.sample_views import (
     ACCESS,
     ACCESSES,
@@ -89,6 +88,7 @@ from tests.node.sample_views import (
     TRAILS,
     VERSIONS,
 )
+from tests.operation.health.sample_clinics import with_south
 
 UNRECORDED = (Callable, SubOperationCounts, trio.Event)
 

@@ -3,10 +3,10 @@
 from meshpacs.common.members import Role
 from meshpacs.common.structs import replace
 from meshpacs.node.core.init_join import join
-from meshpacs.node.health.views import Verdict
-from tests.node.health.monitored_nodes import has_verdict
+from meshpacs.operation.health.views import Verdict
 from tests.node.membership.test_relay_links import HIDDEN, until_callable
 from tests.node.whole_nodes import LocalMesh, LocalNode
+from tests.operation.health.monitored_nodes import has_verdict
 from tests.waiting import until
 
 

@@ -20,17 +20,6 @@ from meshpacs.node.core.config_file import ConfigView
 from meshpacs.node.core.own_addresses import ListenerView
 from meshpacs.node.corrections.views import ConflictView, DifferenceView, VersionsView
 from meshpacs.node.erasure.views import DeleteView, ErasureView, HoldView
-from meshpacs.node.health.views import (
-    ArchiveView,
-    HealthView,
-    PeerState,
-    PeerView,
-    QueryCopyView,
-    QueryTraceView,
-    RosterView,
-    StatusView,
-    Verdict,
-)
 from meshpacs.node.membership.views import DepartureView, InviteView
 from meshpacs.node.replication.views import (
     CopiesView,
@@ -47,6 +36,17 @@ from meshpacs.node.study_state.views import (
     ReceiptState,
     ReceiptView,
     StudyStateView,
+)
+from meshpacs.operation.health.views import (
+    ArchiveView,
+    HealthView,
+    PeerState,
+    PeerView,
+    QueryCopyView,
+    QueryTraceView,
+    RosterView,
+    StatusView,
+    Verdict,
 )
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Status

@@ -21,25 +21,25 @@ from meshpacs.common.instances import LeafDigests
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.dataset.part10 import file_meta_of
 from meshpacs.features.migration import work
-from meshpacs.node.backup.restore import check, restore
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.health.views import PeerState
 from meshpacs.node.outgoing import metadata_preparation
 from meshpacs.node.outgoing.gate import LinkVisitor
-from meshpacs.node.repair import image_repair, scrubbing
 from meshpacs.node.replication.disks import disk_export
-from meshpacs.node.s3 import service
-from meshpacs.node.s3.setup import S3Setup
 from meshpacs.node.search import text_indexing
+from meshpacs.operation.backup.restore import check, restore
+from meshpacs.operation.health.views import PeerState
+from meshpacs.operation.repair import image_repair, scrubbing
+from meshpacs.operation.s3 import service
+from meshpacs.operation.s3.bucket_setup import S3Setup
 from tests.archive.s3.faulty_store import BROKEN_OFF, faulty_store
 from tests.costs import sampled, sampled_rows
 from tests.dataset.small_files import EXPLICIT, blobs, instance
 from tests.features.export.test_archive_export import export, listed, reused
 from tests.features.migration.old_pacs import OldPacs, attach, migrate
-from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.replication.copy_counts import COPYING, kept
-from tests.node.s3.test_service import connect, quiet, settled
 from tests.node.whole_nodes import local_mesh, wait_for_state
+from tests.operation.backup.backed_up_nodes import back_up_plain
+from tests.operation.s3.test_service import connect, quiet, settled
 from tests.waiting import until
 
 pytestmark = [pytest.mark.expensive, pytest.mark.filterwarnings("ignore::UserWarning")]

@@ -9,9 +9,9 @@ import trio
 from meshpacs.common.errors import MeshError
 from meshpacs.node.signed_notes.exchange import CATCH_UP_S
 from tests.costs import sampled
-from tests.node.backup.backed_up_nodes import lose_and_restore, save, uid
 from tests.node.replication.copy_counts import instances, kept
 from tests.node.whole_nodes import local_mesh, study, uids
+from tests.operation.backup.backed_up_nodes import lose_and_restore, save, uid
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

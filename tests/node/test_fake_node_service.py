@@ -8,19 +8,20 @@ from meshpacs.archive.file_import.importer import RunningImport
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.node.incoming.receiver import InstanceReceiver
+from meshpacs.node.outgoing.holder_checks import HolderChecks
 from meshpacs.node.outgoing.instance_stream import InstanceStream
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.search.finder import Finder
 from meshpacs.node.search.match_pages import MatchPages
-from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import CommitmentCheck
+from meshpacs.operation.operated_node import OperatedNode
 from tests.node import fake_node_service
 
 
 @pytest.mark.parametrize(
     ("fake", "real"),
     [
-        (fake_node_service.FakeNodeService, (NodeService, Finder, Retrievals)),
+        (fake_node_service.FakeNodeService, (OperatedNode, Finder, Retrievals, HolderChecks)),
         (fake_node_service.FakePendingQuery, (PendingQuery,)),
         (fake_node_service.FakeMatchPages, (MatchPages,)),
         (fake_node_service.FakeFollowing, (FetchHandle,)),

@@ -9,8 +9,8 @@ from meshpacs.mesh.transport import handshake
 from meshpacs.node import network
 from meshpacs.node.core import init_join
 from meshpacs.node.erasure.findings import plan_findings
-from meshpacs.node.health.views import PeerState, Verdict
 from meshpacs.node.membership import membership
+from meshpacs.operation.health.views import PeerState, Verdict
 from meshpacs.query.query import Status
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.replication.copy_counts import COPYING, kept

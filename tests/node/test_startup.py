@@ -17,9 +17,9 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.messages import AskSpace, LinkPurpose, Ping, Space
 from meshpacs.mesh.transport.dialer import Dialer
 from meshpacs.node.core.config_file import ConfigFile
-from meshpacs.node.health.views import PeerState, QueryCopyView
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.startup import open_node
+from meshpacs.operation.health.views import PeerState, QueryCopyView
 from meshpacs.query.merge import Progress
 from meshpacs.query.query import Everyone, Query, Status
 from tests.mesh.transport.running_listener import FalseClaim, proxy

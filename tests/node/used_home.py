@@ -9,7 +9,6 @@ from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.dicom.tls_key_store import create_credentials, trusted_file
 from meshpacs.features.practice_software.model.results import Channel
 from meshpacs.features.reports.views import DraftView
-from meshpacs.node.backup.backup import back_up, save_key
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.incoming.recent_callers import callers_file
@@ -17,6 +16,7 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
 from meshpacs.node.worklist.practice_store import Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
+from meshpacs.operation.backup.backup import back_up, save_key
 from meshpacs.web.page.studies.study_filters import Filters, keep_filters
 from meshpacs.web.sharing.shares import NewShare, Shares
 from meshpacs.web.tokens import TokenRole, add_token

@@ -4,6 +4,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,11 +23,12 @@ from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import FoundedMesh, JoinedMesh, found, join
-from meshpacs.node.health.views import PeerState, PeerView
 from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.service import NodeService
 from meshpacs.node.startup import open_node
+from meshpacs.operation.health.views import PeerState, PeerView
+from meshpacs.operation.operated_node import OperatedNode
 from meshpacs.query.merge import QueryResult
 from meshpacs.query.query import Query
 from meshpacs.upgrades.steps import NODE_STEPS, run_steps
@@ -190,8 +192,11 @@ class LocalMesh:
         node = self.new_node(name, **flags)
         await node.join(await through.invite())
         await node.start()
-        await wait_for_state(through, name, PeerState.LINKED)
-        await wait_for_state(node, through.name, PeerState.LINKED)
+        for one, other in ((through, node), (node, through)):
+            if issubclass(one.kind, OperatedNode):
+                await wait_for_state(one, other.name, PeerState.LINKED)
+            else:  # the core alone reports no status
+                await until(partial(one.context.connections.control, other.context.node))
         while not through.context.roster.members()[node.context.node].addresses:
             await trio.sleep(0.01)
         return node

@@ -6,10 +6,10 @@ from meshpacs.common.errors import Damaged
 from meshpacs.common.patient_id import PatientId
 from meshpacs.node.outgoing.gate import CollectionReader
 from meshpacs.node.restrictions.table import Objection
-from tests.node.backup.backed_up_nodes import save
-from tests.node.backup.test_old_home_import import imported
 from tests.node.restrictions.test_covered_studies import receive, withheld
 from tests.node.whole_nodes import local_mesh
+from tests.operation.backup.backed_up_nodes import save
+from tests.operation.backup.test_old_home_import import imported
 from tests.upgrades.old_homes import write_former_files
 
 pytestmark = pytest.mark.expensive

@@ -7,12 +7,12 @@ import trio
 
 from meshpacs.archive.archive import Archive
 from meshpacs.common.errors import LocalFault
-from meshpacs.node.backup.backup import back_up
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_change import change_settings, typed_value
 from meshpacs.node.core.config_file import RETIRED_KEYS, load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import found
+from meshpacs.operation.backup.backup import back_up
 from meshpacs.upgrades.settings import convert_settings
 from meshpacs.upgrades.steps import run_steps, upgrade
 from tests.cli.served_node import create_home

@@ -16,8 +16,8 @@ from meshpacs.common.members import Role
 from meshpacs.dataset.attributes import Level
 from meshpacs.dicom.protocol.storage_commitment import CommitmentReport
 from meshpacs.dicom.scu.requestor import AeEndpoint
-from meshpacs.node.health.views import PeerView, StatusView
 from meshpacs.node.storage_commitment import CommitmentResult
+from meshpacs.operation.health.views import PeerView, StatusView
 from meshpacs.query.query import Ball, Everyone, Query
 from meshpacs.web import admin_node_routes
 from meshpacs.web.admin_api import admin_app

@@ -11,12 +11,12 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
-from meshpacs.node.health.clinic_views import ReportState
+from meshpacs.operation.health.clinic_views import ReportState
 from meshpacs.web.app import web_app
 from meshpacs.web.metrics import _clinics, collect
 from meshpacs.web.tokens import TokenRole
 from tests.node.fake_node_service import FakeNodeService
-from tests.node.health.sample_clinics import REPORTED_S, with_south
+from tests.operation.health.sample_clinics import REPORTED_S, with_south
 from tests.web.asgi_client import ask
 from tests.web.known_callers import callers_with_token
 

@@ -31,10 +31,10 @@ from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
     from meshpacs.common.problems import Problem
-    from meshpacs.node.backup.backup import BackupDone
-    from meshpacs.node.backup.coding import BackupKey
-    from meshpacs.node.backup.folder import BackupRecord
-    from meshpacs.node.backup.restore import Restored
+    from meshpacs.operation.backup.backup import BackupDone
+    from meshpacs.operation.backup.coding import BackupKey
+    from meshpacs.operation.backup.folder import BackupRecord
+    from meshpacs.operation.backup.restore import Restored
 
 COMMANDS = {
     "Monitoring and backup": {
@@ -109,8 +109,8 @@ def backup(
     A new backup is encrypted. It counts only after `meshpacs backup-key`, which a terminal offers
     first.
     """
-    from meshpacs.node.backup.backup import back_up, needs_paper_first, without_paper
     from meshpacs.node.core.view_json import to_json
+    from meshpacs.operation.backup.backup import back_up, needs_paper_first, without_paper
 
     if can_ask() and needs_paper_first(home, folder, new=new, encrypt=encrypt):
         offer_key(home)
@@ -154,8 +154,8 @@ def backup(
 
 
 def _why_it_does_not_count(home: Home, folder: Path, *, needs_paper: bool) -> Iterator["Problem"]:
-    from meshpacs.node.backup.backup import on_archive_disk, paper_problem, same_disk_note
     from meshpacs.node.core.config_file import load_config
+    from meshpacs.operation.backup.backup import on_archive_disk, paper_problem, same_disk_note
 
     if needs_paper:
         yield paper_problem(str(folder))
@@ -182,9 +182,9 @@ def backup_key(file: Path | None, *, enter: bool, home: Home) -> None:
     Shows the key, and has you type it back. Without it, nobody can restore these backups once this
     host is lost. It is also the key of the S3 bucket.
     """
-    from meshpacs.node.backup.backup import save_key
-    from meshpacs.node.backup.coding import BackupKey
-    from meshpacs.node.s3.setup import S3Setup
+    from meshpacs.operation.backup.backup import save_key
+    from meshpacs.operation.backup.coding import BackupKey
+    from meshpacs.operation.s3.bucket_setup import S3Setup
 
     if file is None:
         paper_key(home, enter=enter, take_over=False)
@@ -203,7 +203,7 @@ def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
 
     With `enter`, read a key from paper instead.
     """
-    from meshpacs.node.s3.setup import S3Setup
+    from meshpacs.operation.s3.bucket_setup import S3Setup
 
     home.require_node()
     setup = S3Setup(home)
@@ -218,7 +218,7 @@ def paper_key(home: Home, *, enter: bool, take_over: bool) -> None:
 
 def offer_key(home: Home) -> None:
     """Before a backup, have the user write its key down. Neither a typo nor a refusal stops it."""
-    from meshpacs.node.s3.setup import S3Setup
+    from meshpacs.operation.s3.bucket_setup import S3Setup
 
     setup = S3Setup(home)
     print_lines("The backup is encrypted. If this host is lost, only its key opens it.", err=True)
@@ -353,9 +353,9 @@ def restore(
         yield from image_lines(done, study_uid or "")
         return
 
-    from meshpacs.node.backup.restore import check
-    from meshpacs.node.backup.restore import restore as restore_home
     from meshpacs.node.core.view_json import to_json
+    from meshpacs.operation.backup.restore import check
+    from meshpacs.operation.backup.restore import restore as restore_home
 
     key = _key_of(folder, home)
     with (
@@ -384,7 +384,7 @@ def restore(
 
 def _key_of(folder: Path, home: Home) -> "BackupKey | None":
     """The key of a backup, from the home or from the user; None if it is not encrypted."""
-    from meshpacs.node.backup.folder import BackupFolder, KeyNeeded
+    from meshpacs.operation.backup.folder import BackupFolder, KeyNeeded
 
     try:
         return BackupFolder.open(folder.absolute(), home).coding.key
@@ -393,7 +393,7 @@ def _key_of(folder: Path, home: Home) -> "BackupKey | None":
 
 
 def _typed_key() -> "BackupKey":
-    from meshpacs.node.backup.coding import BackupKey
+    from meshpacs.operation.backup.coding import BackupKey
 
     if not (typed := ask_secret("Backup key, as you wrote it down", shown=True).strip()):
         raise LocalFault(
@@ -404,7 +404,7 @@ def _typed_key() -> "BackupKey":
 
 
 def _decrypt(folder: Path, home: Home, target: Path, file: str | None) -> Output:
-    from meshpacs.node.backup.decryption import decrypt, decrypt_file
+    from meshpacs.operation.backup.decryption import decrypt, decrypt_file
 
     try:
         key = _key_of(folder, home)
@@ -486,8 +486,8 @@ def _amount(record: "BackupRecord") -> str:
 def _next_steps(home: Home, date: str) -> Lines:
     """Say what becomes of the decisions, orders and studies that are newer than the backup."""
     from meshpacs.common.members import Role
-    from meshpacs.node.backup.heard_members import CHECKLIST
     from meshpacs.node.core.init_join import read_stored_identity
+    from meshpacs.node.restored.heard_members import CHECKLIST
 
     clinics = 1
     with suppress(MeshError):  # the damaged files were reported above

@@ -76,7 +76,7 @@ def move(
     1 if an image is lost or cannot be moved. A restored node only reads the bucket until
     --take-over, which needs no URL.
     """
-    from meshpacs.node.s3.setup import S3Setup
+    from meshpacs.operation.s3.bucket_setup import S3Setup
 
     if back == (url is not None or take_over):
         raise click.UsageError("Name either the bucket's URL, or --back.")

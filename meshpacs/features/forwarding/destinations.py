@@ -33,10 +33,10 @@ from meshpacs.features.forwarding.rules import Rule, is_url
 from meshpacs.features.forwarding.store import ForwardingStore, Progress, Study
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.health.channels import NotPosted, post_event
 from meshpacs.node.outgoing.gate import LocalUser, sending_to
 from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
 from meshpacs.node.service import NodeService
+from meshpacs.operation.health.channels import NotPosted, post_event
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 
 SECRET_PREFIX = "whsec_"  # noqa: S105 - of Standard Webhooks

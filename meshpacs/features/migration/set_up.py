@@ -11,10 +11,10 @@ from meshpacs.features.migration.ae_source import AeSource
 from meshpacs.features.migration.migration import Migration
 from meshpacs.features.migration.settings import Settings
 from meshpacs.features.migration.source import Source
-from meshpacs.node.service import NodeService
+from meshpacs.operation.operated_node import OperatedNode
 
 
-def set_up(node: NodeService) -> Migration:
+def set_up(node: OperatedNode) -> Migration:
     migration = Migration(
         node.context, node.stores.notes, node.ownership, node.stores.unreleased, node.audit,
         node.patient_corrections, node.moves, node.dicom_callers,
@@ -27,7 +27,7 @@ def set_up(node: NodeService) -> Migration:
 
 
 async def run_migrations(
-    node: NodeService,
+    node: OperatedNode,
     migration: Migration,
     registry: AeRegistry,
     credentials: Callable[[], TlsCredentials | None],

@@ -30,11 +30,11 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.signed_notes.study_notes import END_OF_TIME_S
 from meshpacs.mesh.transport.link import Link
-from meshpacs.node.backup.restored_home import RestoredHome
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.readers.grants import GRANT_S
+from meshpacs.node.restored.restored_home import RestoredHome
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.query.delivery import is_uid
 

@@ -7,10 +7,10 @@ from meshpacs.features.questions.rules import QuestionRules
 from meshpacs.features.questions.store import QuestionStore
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.core.home import Home
-from meshpacs.node.service import NodeService
+from meshpacs.operation.operated_node import OperatedNode
 
 
-def set_up(node: NodeService, reports: Reports) -> Questions:
+def set_up(node: OperatedNode, reports: Reports) -> Questions:
     context = node.context
     store = QuestionStore(context, node.access.grants, node.audit)
     rules = QuestionRules(

@@ -9,10 +9,10 @@ from meshpacs.features.research.reviews.reviews import Reviews
 from meshpacs.features.research.teaching.case_search import CaseSearch
 from meshpacs.features.research.teaching.publishing import Publishing
 from meshpacs.node.core.home import Home
-from meshpacs.node.service import NodeService
+from meshpacs.operation.operated_node import OperatedNode
 
 
-def set_up(node: NodeService) -> tuple[Reviews, Collections, Datasets, CaseSearch, Publishing]:
+def set_up(node: OperatedNode) -> tuple[Reviews, Collections, Datasets, CaseSearch, Publishing]:
     reviews = Reviews(node.context, node.gate, node.audit, lambda: node.network.nursery)
     node.decisions.follow(reviews.reconcile, Home.reviews)
     node.at_stop(reviews.close)
@@ -21,7 +21,7 @@ def set_up(node: NodeService) -> tuple[Reviews, Collections, Datasets, CaseSearc
     return reviews, collections, Datasets(collections), cases, Publishing(collections, reviews)
 
 
-def _set_up_collections(node: NodeService, reviews: Reviews) -> Collections:
+def _set_up_collections(node: OperatedNode, reviews: Reviews) -> Collections:
     context = node.context
     cohorts = Cohorts(
         context, node.ownership, node.stores.notes, node.patient_links, node.recipients,

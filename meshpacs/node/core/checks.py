@@ -42,16 +42,17 @@ class HealthChecks:
         kind: ProblemKind = ProblemKind.OTHER,
         in_thread: bool = False,
         limit_s: float = CHECK_S,
-        before: Check | None = None,
+        before: Callable[..., object] | None = None,
     ) -> None:
         """Add checks, synchronous or asynchronous.
 
         Set `in_thread` for synchronous ones that read files. Other clinics see their problems as
         `kind`.
 
-        Their problems are listed last, or before those of the check `before`.
+        Their problems are listed last, or before those of the check `before`, for which a `partial`
+        counts as its function.
         """
-        listed = [entry.check for entry in self._entries]
+        listed = [getattr(entry.check, "func", entry.check) for entry in self._entries]
         at = len(listed) if before is None else listed.index(before)
         self._entries[at:at] = (_Entry(check, in_thread, limit_s, kind) for check in checks)
 

@@ -18,9 +18,9 @@ import trio
 from meshpacs.common.errors import LocalFault, ungrouped
 from meshpacs.common.ids import DAY_S, NodeId
 from meshpacs.common.instances import study_root
+from meshpacs.common.limits import RECOVERABLE_S
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.mesh.replication.coordinator_leases import LeasedElsewhere
-from meshpacs.node.backup.pruning import RECOVERABLE_S
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.disk_space.views import KeptFor, OldStudiesView
 from meshpacs.node.erasure.legal_holds import LegalHolds

@@ -352,7 +352,7 @@ class OfflineImport:
 def import_offline(home: Home, paths: Sequence[Path], issuer: str = "") -> Iterator[OfflineImport]:
     """Import into the archive of a home whose node is not running. The home is locked meanwhile.
 
-    `issuer` is as in `NodeService.import_paths`.
+    `issuer` is as in `OperatedNode.import_paths`.
 
     Raises:
         LocalFault: the home has no node or is in use, or its configuration has an error.

@@ -7,7 +7,7 @@ from meshpacs.archive.s3.home_files import BucketAddress, S3HomeFiles
 from meshpacs.common.limits import GIB
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.home import Home
-from meshpacs.node.s3.setup import S3Setup
+from meshpacs.operation.s3.bucket_setup import S3Setup
 from testbed.seaweedfs import ACCESS_KEY, SECRET_KEY, SeaweedFS
 from tests.campaigns.lifecycle.images import Image, Version, images_in, versions_in
 

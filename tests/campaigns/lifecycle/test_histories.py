@@ -7,7 +7,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from meshpacs.archive.archive import Archive
-from meshpacs.node.backup.old_home_import import OldHomeImport
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.key_requests import KeyRequests
 from meshpacs.node.hiding import name_exchange
@@ -22,6 +21,7 @@ from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.earlier_copies import EarlierCopies
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.patient_studies import PatientStudies
+from meshpacs.operation.backup.old_home_import import OldHomeImport
 from tests.campaigns.lifecycle.histories import Runner
 from tests.campaigns.lifecycle.steps import read_steps
 from tests.campaigns.lifecycle.world import Rule

@@ -22,11 +22,11 @@ from meshpacs.common.structs import replace
 from meshpacs.node.core.home import select
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.erasure.views import ExpiredList, ExpiredView
-from meshpacs.node.health.verdicts import Observation, judge
-from meshpacs.node.health.views import PeerState, Verdict
 from meshpacs.node.membership.views import InviteView
-from meshpacs.node.repair.own_studies import OwnStudiesView, UnlistedImages
 from meshpacs.node.study_state.views import ReceiptState
+from meshpacs.operation.health.verdicts import Observation, judge
+from meshpacs.operation.health.views import PeerState, Verdict
+from meshpacs.operation.repair.own_studies import OwnStudiesView, UnlistedImages
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Snippet, Status
 from tests.cli.served_node import Served, create_home, run, served

@@ -15,8 +15,8 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import Condition
 from meshpacs.mesh.transport.link import Connection
 from meshpacs.node.core.view_json import to_json
-from meshpacs.node.health.verdicts import DIRECT_REMEDY, Observation, judge
-from meshpacs.node.health.views import PeerState
+from meshpacs.operation.health.verdicts import DIRECT_REMEDY, Observation, judge
+from meshpacs.operation.health.views import PeerState
 from meshpacs.web.page.mesh.clinics import other_clinic
 from meshpacs.web.page.texts import languages, texts_in
 from tests.node.sample_views import NORD, PEER, STATUS

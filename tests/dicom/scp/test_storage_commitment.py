@@ -42,8 +42,8 @@ from meshpacs.dicom.protocol.storage_commitment import (
 from meshpacs.dicom.scp import accepted_association, commitment_reporter, storage_commitment
 from meshpacs.dicom.scu.requestor import Requestor
 from meshpacs.node import storage_commitment as database
-from meshpacs.node.health.views import StatusView
 from meshpacs.node.storage_commitment import GIVE_UP_US
+from meshpacs.operation.health.views import StatusView
 from tests.dicom.running_server import (
     CT,
     MR,

@@ -22,11 +22,11 @@ from meshpacs.dicom.ae_registry import RemoteAe, write_ae_registry
 from meshpacs.dicom.scp.sub_operations import DeliverySender
 from meshpacs.features.forwarding import echoes, forwarding, intake, sender
 from meshpacs.features.forwarding.views import UNSENT
-from meshpacs.node.backup.restore import restore
 from meshpacs.node.corrections.findings import correction_findings
 from meshpacs.node.corrections.moves import StudyPart
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.node.restrictions.findings import restriction_findings
+from meshpacs.operation.backup.restore import restore
 from meshpacs.web import metrics
 from meshpacs.web.users import UserRole
 from testbed.nodes import free_ports
@@ -35,10 +35,10 @@ from tests.features.forwarding.receivers import storage_scp, webhook
 from tests.features.practice_software.hl7.conftest import Clinic as Hl7Clinic
 from tests.features.practice_software.hl7.messages import message
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.stored_files import changed, store, store_batch
 from tests.node.test_additions import LETTER, capture, erase
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
+from tests.operation.backup.backed_up_nodes import back_up_plain
 from tests.waiting import until
 from tests.web.page.sample_patients import browser
 

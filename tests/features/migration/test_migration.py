@@ -16,18 +16,18 @@ from meshpacs.dicom.protocol.messages import StoreRequest
 from meshpacs.features.migration import work
 from meshpacs.features.migration.listing import SOP_CLASS_UID
 from meshpacs.mesh.protocol.messages import DeclareEmergency
-from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisitor, OtherMember
 from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies
+from meshpacs.operation.backup.restore import restore
 from meshpacs.query.parser import parse_query
 from tests.dataset.small_files import CT, EXPLICIT, dataset
 from tests.dicom.running_server import running_server
 from tests.features.migration.old_pacs import COPYING, attach, migrate, report, verified, view_when
-from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.whole_nodes import local_mesh, uids
+from tests.operation.backup.backed_up_nodes import back_up_plain
 from tests.waiting import until
 
 

@@ -14,12 +14,12 @@ from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import QuestionRefusal, QuestionState
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisitor
 from meshpacs.node.worklist.practice_store import Source
-from tests.node.backup.backed_up_nodes import save
-from tests.node.backup.test_old_home_import import correct
 from tests.node.readers.practices import ANNA, OTHER, STUDY, image, listed, practices, receive
 from tests.node.replication.test_absences import absence, stop_cleanly
 from tests.node.restrictions.test_consents import choose
 from tests.node.restrictions.test_covered_studies import restored
+from tests.operation.backup.backed_up_nodes import save
+from tests.operation.backup.test_old_home_import import correct
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

@@ -11,8 +11,8 @@ import pytest
 from meshpacs.archive.index import added_series, writer
 from meshpacs.features.reports.views import ReportView
 from tests.features.reports.test_report_states import image, listed
-from tests.node.backup.backed_up_nodes import lose_and_restore, save
 from tests.node.whole_nodes import local_mesh
+from tests.operation.backup.backed_up_nodes import lose_and_restore, save
 from tests.web.page.sample_patients import browser
 from tests.web.page.viewer_studies import code, item, reference
 

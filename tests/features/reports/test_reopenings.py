@@ -9,19 +9,19 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs.features.reports.included import included_reports
 from meshpacs.features.reports.needs import NeedMark
-from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.outgoing.gate import LocalUser
+from meshpacs.operation.backup.restore import restore
 from tests.dataset.small_files import CT, instance
 from tests.dicom.scp.dates import today
 from tests.features.practice_software.hl7.conftest import Clinic
 from tests.features.practice_software.hl7.messages import message, order
 from tests.features.reports.test_report_needs import imported, mark, old
 from tests.features.reports.test_report_states import listed
-from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.erasure.test_erasure_list import start_without
 from tests.node.stored_files import changed, store
 from tests.node.whole_nodes import local_mesh
+from tests.operation.backup.backed_up_nodes import back_up_plain
 from tests.web.page.sample_patients import ANNA, browser
 from tests.web.page.viewer_studies import code
 

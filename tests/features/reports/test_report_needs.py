@@ -9,18 +9,18 @@ import trio
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.reports.needs import NeedMark
 from meshpacs.features.reports.views import DraftView
-from meshpacs.node.backup.restore import restore
 from meshpacs.node.core.home import Home
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.worklist.ordered_studies import OrderedStudy
+from meshpacs.operation.backup.restore import restore
 from meshpacs.web.page.studies import studies, study_filters
 from meshpacs.web.users import User
 from tests.dataset.small_files import instance
 from tests.dicom.scp.dates import today
 from tests.features.reports.test_report_states import image, listed, send, two
 from tests.features.reports.test_reports import PDF
-from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.erasure.test_erasure_list import start_without
+from tests.operation.backup.backed_up_nodes import back_up_plain
 from tests.web.page.sample_patients import ANNA, browser
 
 __all__ = ["two"]

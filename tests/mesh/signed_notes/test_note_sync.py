@@ -28,7 +28,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
     Act,
     ErasureState,
 )
-from meshpacs.node.backup.catalog import add_note_columns
+from meshpacs.operation.backup.catalog import add_note_columns
 from tests.mesh.signed_notes.test_study_notes import (
     ERASE,
     KEY,

@@ -10,9 +10,9 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.node.core.missed_members import PAUSES_S, MissedMembers
 from tests.campaigns.lifecycle.hosts import Host
-from tests.node.backup.backed_up_nodes import uid
 from tests.node.replication.copy_counts import instances, kept
 from tests.node.whole_nodes import local_mesh, study
+from tests.operation.backup.backed_up_nodes import uid
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

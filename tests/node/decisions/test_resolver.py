@@ -15,7 +15,6 @@ from meshpacs.features.practice_software.patient_changes import (
 )
 from meshpacs.features.practice_software.proposals import confirm, propose
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.health.views import PeerState
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import StudyPatient
@@ -25,6 +24,7 @@ from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.mpps_status import PerformedStep, ScheduledStep, State, read_progress
 from meshpacs.node.worklist.practice_store import OrderNumbers, Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
+from meshpacs.operation.health.views import PeerState
 from tests.features.research.collections.lab import ct, store
 from tests.mesh.fetching.fetch_nodes import STUDY as OF_ANNA
 from tests.node.readers.practices import ANNA, OTTO, image, practices, receive

@@ -13,12 +13,12 @@ from meshpacs.mesh.signed_notes.study_notes import StudyNotes
 from meshpacs.node.outgoing import gate
 from meshpacs.web.users import UserRole
 from tests.dataset.small_files import CT, EXPLICIT, dataset, instance
-from tests.node.backup.backed_up_nodes import lose_and_restore, save
-from tests.node.backup.test_backup import replace_archive_disk
 from tests.node.readers.practices import listed
 from tests.node.replication.copy_counts import COPYING
 from tests.node.stored_files import store_batch
 from tests.node.whole_nodes import local_mesh
+from tests.operation.backup.backed_up_nodes import lose_and_restore, save
+from tests.operation.backup.test_backup import replace_archive_disk
 from tests.waiting import until
 from tests.web.page.browser import Browser
 

@@ -11,8 +11,8 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.structs import replace
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.signed_notes.study_notes import STOPPABLE_S, Act, StudyNotes
-from meshpacs.node.health.views import PeerState
 from meshpacs.node.study_state.views import ReceiptState
+from meshpacs.operation.health.views import PeerState
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.mesh.signed_notes.test_note_sync import notes_about
 from tests.node.erasure.erasing_nodes import held, pass_a_week

@@ -8,7 +8,7 @@ import trio
 from meshpacs.archive.contents import Contents
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.erasure.local_deletion import LocalDeletion
-from meshpacs.node.health.views import PeerState
+from meshpacs.operation.health.views import PeerState
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.whole_nodes import local_mesh, wait_for_state
 

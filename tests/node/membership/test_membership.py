@@ -17,9 +17,9 @@ from meshpacs.mesh.membership.invite import read_invite
 from meshpacs.mesh.membership.keys import FounderKey
 from meshpacs.mesh.roster_store import RosterLog
 from meshpacs.node.core.config_file import default_toml, load_config
-from meshpacs.node.health.views import PeerState
 from meshpacs.node.membership.membership import ENGINE_S
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
+from meshpacs.operation.health.views import PeerState
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh, wait_for_state
 from tests.waiting import until

@@ -13,10 +13,10 @@ from meshpacs.mesh.protocol.messages import Ask, Called
 from meshpacs.mesh.transport import calls, dialer
 from meshpacs.mesh.transport.relay import Relay
 from meshpacs.mesh.transport.relay_quotas import Traffic
-from meshpacs.node.health import status_reporter as status
-from meshpacs.node.health.views import PeerState
 from meshpacs.node.membership.relay_links import RelayLinks, RelayTimes
 from meshpacs.node.membership.views import ReachView
+from meshpacs.operation.health import status_reporter as status
+from meshpacs.operation.health.views import PeerState
 from tests.node.whole_nodes import LocalNode, local_mesh, study
 from tests.waiting import until
 

@@ -6,11 +6,11 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.invite import read_invite, write_invite
 from meshpacs.node.core.init_join import read_stored_identity
-from meshpacs.node.health.views import Verdict
 from meshpacs.node.membership.roster_update import update_running_node, update_stopped_node
-from tests.node.health.monitored_nodes import cut_power, has_verdict, quick_checks  # noqa: F401
+from meshpacs.operation.health.views import Verdict
 from tests.node.rented_relay import relayed_mesh, rent_relay
 from tests.node.whole_nodes import local_mesh
+from tests.operation.health.monitored_nodes import cut_power, has_verdict, quick_checks  # noqa: F401
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

@@ -9,7 +9,7 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.mesh.fetching import metadata_client
 from meshpacs.mesh.fetching.metadata_client import request_metadata
 from meshpacs.mesh.protocol.messages import FoundMetadata, Missing, Unsupported
-from meshpacs.node.health.views import PeerState
+from meshpacs.operation.health.views import PeerState
 from meshpacs.query.query import Status
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.mesh.fetching.memory_link import pipe

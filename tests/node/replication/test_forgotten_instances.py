@@ -9,9 +9,9 @@ from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
 from tests.costs import sampled_rows
-from tests.node.backup.backed_up_nodes import lose_and_restore, save, uid
 from tests.node.erasure.test_restricted_copies import copies_of, restricted_at_two
 from tests.node.whole_nodes import instance, local_mesh
+from tests.operation.backup.backed_up_nodes import lose_and_restore, save, uid
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

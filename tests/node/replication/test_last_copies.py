@@ -8,7 +8,7 @@ import trio
 
 from meshpacs.archive.files.folder_id import ArchiveMissing
 from meshpacs.node.erasure.local_deletion import LastCopy
-from meshpacs.node.health.views import PeerState
+from meshpacs.operation.health.views import PeerState
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.readers.practices import ANNA, OTHER, image, listed, practices, receive
 from tests.node.replication.copy_counts import instances, kept

@@ -13,8 +13,6 @@ from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.views import StudyPatient
 from tests.dataset.small_files import instance
 from tests.features.migration.test_migration import COPYING
-from tests.node.backup.backed_up_nodes import save
-from tests.node.backup.test_old_home_import import correct, imported, same_notes
 from tests.node.restrictions.test_covered_studies import (
     FIRST,
     SECOND,
@@ -25,6 +23,8 @@ from tests.node.restrictions.test_covered_studies import (
     withheld,
 )
 from tests.node.whole_nodes import local_mesh, uids
+from tests.operation.backup.backed_up_nodes import save
+from tests.operation.backup.test_old_home_import import correct, imported, same_notes
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.node.backup.test_old_home_import import correct
 from tests.node.replication.copy_counts import COPYING
 from tests.node.restrictions.test_covered_studies import FIRST, held, receive
 from tests.node.whole_nodes import local_mesh
+from tests.operation.backup.test_old_home_import import correct
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

@@ -12,8 +12,8 @@ from meshpacs.node.outgoing.gate import OtherMember
 from meshpacs.node.restrictions.views import MovedStudy
 from tests.dataset.small_files import dataset, instance
 from tests.dataset.small_files import store as c_store
-from tests.node.backup.backed_up_nodes import lose_and_restore, save
 from tests.node.whole_nodes import local_mesh, uids
+from tests.operation.backup.backed_up_nodes import lose_and_restore, save
 from tests.waiting import until
 
 FIRST, SECOND = "1.2.1", "1.2.2"

@@ -9,11 +9,11 @@ from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.outgoing.gate import CopyHolder, LinkVisitor, LocalUser, OtherMember, Withheld
 from meshpacs.node.restrictions import consents, earlier_copies
 from tests.dataset.small_files import instance
-from tests.node.backup.test_old_home_import import correct, same_notes
 from tests.node.replication.copy_counts import COPYING
 from tests.node.restrictions.test_consents import choose
 from tests.node.restrictions.test_covered_studies import FIRST, SECOND, held, notes, receive
 from tests.node.whole_nodes import local_mesh, uids
+from tests.operation.backup.test_old_home_import import correct, same_notes
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive

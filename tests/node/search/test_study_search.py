@@ -10,10 +10,10 @@ import pytest
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_NAME
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.health.views import PeerState
 from meshpacs.node.search import sorted_page
 from meshpacs.node.search.finder import ask_everyone
 from meshpacs.node.search.study_search import find_text, search_all_clinics, search_own_archive
+from meshpacs.operation.health.views import PeerState
 from meshpacs.query.order import COLUMNS, position_of
 from meshpacs.query.query import Order, Status
 from meshpacs.query.typed_search import read_search

@@ -8,11 +8,11 @@ from meshpacs.dataset.attributes import PATIENT_ID, Level, first_text
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.query.query import Query
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.backup.backed_up_nodes import lose_and_restore, save
-from tests.node.backup.test_backup import replace_archive_disk
 from tests.node.replication.copy_counts import COPYING, kept
 from tests.node.replication.test_replicator import damage
 from tests.node.whole_nodes import local_mesh
+from tests.operation.backup.backed_up_nodes import lose_and_restore, save
+from tests.operation.backup.test_backup import replace_archive_disk
 from tests.waiting import until
 
 

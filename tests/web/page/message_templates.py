@@ -21,7 +21,7 @@ NOT_ON_THE_PAGE = (
     # Commands, and the parts of a node that only commands use.
     "cli/*", "admin_client/*", "client/*", "daemon.py", "web/admin_*", "*/admin_routes.py",
     "archive/export.py", "archive/file_import/o*", "*/backup/old_home*", "*/backup/decryption.py",
-    "*/export/archive_*", "node/replication/disk*", "node/s3/setup.py", "*/datasets/folder.py",
+    "*/export/archive_*", "node/replication/disk*", "*/s3/bucket_setup.py", "*/datasets/folder.py",
     "*/datasets/lists.py", "deidentification/folders.py",
     "node/membership/founders.py", "dicom/scu/storage_commitment.py", "*/key_file.py",
     "common/decision_rows.py", "features/export/decisions.py", "upgrades/steps.py",

@@ -9,8 +9,8 @@ from meshpacs.common.members import Role
 from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
-from meshpacs.node.health.clinic_views import ClinicsView
-from meshpacs.node.health.views import Verdict
+from meshpacs.operation.health.clinic_views import ClinicsView
+from meshpacs.operation.health.views import Verdict
 from meshpacs.query.query import Status
 from meshpacs.web.page.mesh.clinics import Clinic
 from meshpacs.web.page.mesh.links_drawing import _label
@@ -18,8 +18,8 @@ from meshpacs.web.page.mesh.mesh_summary import summary
 from meshpacs.web.page.texts import languages, texts_in
 from meshpacs.web.users import UserRole
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
-from tests.node.health.monitored_nodes import has_verdict
 from tests.node.whole_nodes import local_mesh
+from tests.operation.health.monitored_nodes import has_verdict
 from tests.web.page.browser import Browser
 
 

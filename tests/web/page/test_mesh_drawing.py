@@ -7,10 +7,10 @@ import pytest
 
 from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.messages import Trace
-from meshpacs.node.health.query_path import TracedQuery
-from meshpacs.node.health.views import OverlayView
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.study_state.views import CopyState, CopyView
+from meshpacs.operation.health.query_path import TracedQuery
+from meshpacs.operation.health.views import OverlayView
 from meshpacs.query.query import MemberAnswer, Status
 from meshpacs.web.page.mesh.clinics import Clinic
 from meshpacs.web.page.mesh.copies_drawing import draw_copies, draw_holders

@@ -15,7 +15,7 @@ from meshpacs.dicom.protocol.pdu import APPLICATION_CONTEXT
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.config import SETTINGS
 from meshpacs.node.core.config_file import FIELDS, load_config
-from meshpacs.node.health import notifier
+from meshpacs.operation.health import notifier
 from meshpacs.typed.weekly_hours import WEEKDAYS
 from meshpacs.web.page.settings import settings_forms
 from meshpacs.web.page.texts import texts_in

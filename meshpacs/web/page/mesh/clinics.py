@@ -5,9 +5,9 @@ from meshpacs.common.members import Role
 from meshpacs.common.phrases import joined
 from meshpacs.common.problems import NO_ACTION, Health
 from meshpacs.common.structs import Frozen
-from meshpacs.node.health.history_views import MemberHistoryView
-from meshpacs.node.health.views import NodeView, PeerState, PeerView, Verdict
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
+from meshpacs.operation.health.history_views import MemberHistoryView
+from meshpacs.operation.health.views import NodeView, PeerState, PeerView, Verdict
 from meshpacs.web.page.texts import Texts
 
 BUSY_BYTES_PER_S = 2_000

@@ -9,7 +9,7 @@ from itertools import combinations
 from math import ceil, copysign, sqrt
 
 from meshpacs.common.ids import NodeId
-from meshpacs.node.health.views import OverlayView
+from meshpacs.operation.health.views import OverlayView
 from meshpacs.web.page.mesh import mesh_drawing as parts
 from meshpacs.web.page.mesh.clinics import Clinic
 from meshpacs.web.page.mesh.mesh_drawing import Card, Drawing, Figure, Label, Line, Point

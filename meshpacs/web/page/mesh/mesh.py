@@ -11,8 +11,8 @@ from starlette.responses import HTMLResponse, Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_MONITORED_MEMBERS, MAX_TTL
-from meshpacs.node.health.clinic_views import ClinicsView
 from meshpacs.node.replication.studies_at_risk import FIRST
+from meshpacs.operation.health.clinic_views import ClinicsView
 from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.mesh.clinics import other_clinic, own_clinic
 from meshpacs.web.page.mesh.copies_drawing import draw_copies

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from meshpacs.common.problems import Health
 from meshpacs.common.structs import replace
-from meshpacs.node.health.clinic_views import ClinicsView
+from meshpacs.operation.health.clinic_views import ClinicsView
 from meshpacs.web.page.mesh.clinics import Clinic
 from meshpacs.web.page.texts import Texts
 

@@ -8,7 +8,7 @@ from math import ceil, copysign
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Frozen, replace
-from meshpacs.node.health.query_path import NOT_REACHED, TracedQuery
+from meshpacs.operation.health.query_path import NOT_REACHED, TracedQuery
 from meshpacs.query.query import MemberAnswer, Status
 from meshpacs.web.page.mesh import mesh_drawing as parts
 from meshpacs.web.page.mesh.clinics import Clinic

@@ -25,14 +25,6 @@ from meshpacs.dicom.tls_key_store import (
 from meshpacs.dicom.x509_certificates import as_pem, expiry_us, fingerprint_of, hosts_of
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.audit.messages import Event
-from meshpacs.node.backup.backup import (
-    check_is_no_file,
-    encrypted_backups,
-    lacks_paper,
-    on_archive_disk,
-    same_disk_note,
-)
-from meshpacs.node.backup.schedule import scheduled
 from meshpacs.node.core.config import (
     ALL_MEMBERS,
     DEFAULTS,
@@ -48,8 +40,16 @@ from meshpacs.node.core.config_change import preview_settings, typed_value
 from meshpacs.node.core.config_file import FIELDS, load_config, toml_value
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import default_issuer
-from meshpacs.node.health.channels import SMTP_PORTS
-from meshpacs.node.s3.setup import S3Setup
+from meshpacs.operation.backup.backup import (
+    check_is_no_file,
+    encrypted_backups,
+    lacks_paper,
+    on_archive_disk,
+    same_disk_note,
+)
+from meshpacs.operation.backup.schedule import scheduled
+from meshpacs.operation.health.channels import SMTP_PORTS
+from meshpacs.operation.s3.bucket_setup import S3Setup
 from meshpacs.typed.lists import read_list, write_list
 from meshpacs.typed.weekly_hours import WEEKDAYS
 from meshpacs.web.callers import CALLER

@@ -9,10 +9,10 @@ from starlette.responses import HTMLResponse, Response
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
-from meshpacs.node.backup.coding import BackupKey
-from meshpacs.node.backup.folder import KeyNeeded
-from meshpacs.node.backup.restore import UNFINISHED, Restored, restore
 from meshpacs.node.core.home import Home
+from meshpacs.operation.backup.coding import BackupKey
+from meshpacs.operation.backup.folder import KeyNeeded
+from meshpacs.operation.backup.restore import UNFINISHED, Restored, restore
 from meshpacs.web.page.view_base import HEADERS, render
 
 RESTORE_PATH = "/setup/restore"

@@ -13,12 +13,12 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level
 from meshpacs.dicom.scp import retrieved_studies
 from meshpacs.features.practice_software import proposals, waiting
-from meshpacs.node.health.views import PeerState
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.study_search import find_text
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.practice_store import STRANGER_S
+from meshpacs.operation.health.views import PeerState
 from meshpacs.query.query import Query
 from meshpacs.query.typed_search import read_search
 from tests.features.practice_software.hl7.conftest import Clinic

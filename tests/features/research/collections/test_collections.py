@@ -24,8 +24,8 @@ from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.outgoing.gate import OtherMember, Withheld
 from tests.features.research.collections.lab import QUERY, TERMS, ct, research, store
-from tests.node.backup.backed_up_nodes import back_up_plain
 from tests.node.whole_nodes import ALL_STUDIES, uids
+from tests.operation.backup.backed_up_nodes import back_up_plain
 from tests.waiting import until
 
 pytestmark = pytest.mark.expensive
