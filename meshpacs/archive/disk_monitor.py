@@ -20,7 +20,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.limits import MIB
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Frozen, Mutable, replace
 from meshpacs.common.workers import Worker
 
 LOW_DISK_BYTES = 1024**3
@@ -73,6 +73,12 @@ class Disk(Frozen):
     """Whether the problem is that the disk of the images is low or full."""
 
 
+class LastCheck(Mutable):
+    """The result of the last check, for parts that neither check nor measure the disk."""
+
+    state: DiskState
+
+
 class DiskMonitor:
     """Checks the disk regularly and on request, and logs when its state changes."""
 
@@ -82,13 +88,13 @@ class DiskMonitor:
         """Assume that the disk is fine until the first check."""
         self._measure = measure
         self._executor = executor
-        self.state = DiskState.FINE
+        self.last = LastCheck(DiskState.FINE)
         self.worker = Worker("disk_monitor", self.check, CHECK_INTERVAL_S)
 
     @property
     def is_failing(self) -> bool:
         """Whether the last check found the disk in a state in which background work would fail."""
-        return self.state not in (DiskState.FINE, DiskState.LOW, DiskState.SLOW)
+        return self.last.state not in (DiskState.FINE, DiskState.LOW, DiskState.SLOW)
 
     async def check(self) -> Disk:
         """Check the disk now."""
@@ -103,8 +109,8 @@ class DiskMonitor:
             disk = replace(disk, problem=replace(disk.problem, mend=remedy))
         elif disk.state is DiskState.FINE:
             archive.set_space_remedy(UNMEASURED)
-        if disk.state is not self.state:
-            self.state = disk.state
+        if disk.state is not self.last.state:
+            self.last.state = disk.state
             free_mib = disk.free_bytes // MIB
             if disk.problem is None:
                 log.info("disk_fine", free_mib=free_mib)

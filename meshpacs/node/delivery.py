@@ -30,6 +30,7 @@ from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.gate import Gate, OtherMember, recipient, retrieve_for, sending_to
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.granting import Granting
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts, is_uid
 
 HEARTBEAT_S = 2.0
@@ -88,12 +89,14 @@ class DeliveryService:
         membership: Membership,
         gate: Gate,
         access: ReadAccess,
+        granting: Granting,
         retrievals: Retrievals,
     ) -> None:
         """Orders of other members are refused until `share` is called."""
         self._context = context
         self._gate = gate
         self._access = access
+        self._granting = granting
         self._retrievals = retrievals
         context.requests.serve_links(messages.LinkPurpose.DELIVERY, self.serve)
         self._membership = membership
@@ -151,7 +154,7 @@ class DeliveryService:
                 async with self._retrievals.fetch(study_uid) as fetching:
                     async for _ in fetching:
                         pass
-        await access.refer(member, await access.unreadable(member, order.studies))
+        await self._granting.refer(member, await access.unreadable(member, order.studies))
         if await access.unreadable(member, order.studies):
             raise DeliveryRefused(
                 "The owner of the study has blocked {name}. Nothing was sent.",

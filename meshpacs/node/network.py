@@ -47,7 +47,7 @@ JOIN_CLOSE_S = 1.0
 
 
 class Network:
-    """The parts that features build on. `parts.py` starts them."""
+    """The parts that features build on. `lifecycle.py` starts them."""
 
     def __init__(
         self,

@@ -19,9 +19,9 @@ from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.node.core.sqlite_store import SqliteStore
+from meshpacs.node.gate_parts import Stores
 from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.network import Network
-from meshpacs.node.parts import Stores
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.restrictions.emergency_file import EmergencyFile, OpenEmergencies
 from meshpacs.node.restrictions.table import DecisionTable

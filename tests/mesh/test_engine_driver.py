@@ -1,6 +1,7 @@
 """One task calls the engine, carries out its effects at once, and leaves no caller waiting."""
 
 from collections.abc import Collection
+from contextlib import nullcontext
 from contextvars import ContextVar
 from pathlib import Path
 
@@ -71,7 +72,9 @@ class Parts:
             self.archive,
             self.roster_store,
         )
-        self.driver.answering = self
+
+    async def run_driver(self):
+        await self.driver.run(self, lambda _pending, budget_us: nullcontext(budget_us))
 
     async def answered(self, query, asker, rows):
         return 0
@@ -84,7 +87,7 @@ class Parts:
 @pytest.fixture
 async def parts(tmp_path: Path, nursery: trio.Nursery) -> Parts:
     parts = Parts(tmp_path)
-    nursery.start_soon(parts.driver.run)
+    nursery.start_soon(parts.run_driver)
     nursery.start_soon(parts.roster_store.run)
     return parts
 
@@ -221,7 +224,7 @@ async def test_a_query_that_ends_as_the_node_stops_is_logged(tmp_path: Path) -> 
     parts.engine.says["ask"] = [DeliverFinal(Q1, REPORT)]
     with structlog.testing.capture_logs() as logs:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(parts.driver.run)
+            nursery.start_soon(parts.run_driver)
             await parts.driver.ask(pending(), None, None)
             nursery.cancel_scope.cancel()
     assert [line["event"] for line in logs] == ["query_closed"]
@@ -262,7 +265,7 @@ async def test_callers_get_an_error_when_the_driver_stops(tmp_path: Path) -> Non
             refused.append(error.what)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(parts.driver.run)
+        nursery.start_soon(parts.run_driver)
         await parts.driver.ask(asked, Everyone(), None)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
@@ -280,7 +283,7 @@ async def test_a_bug_of_the_engine_ends_the_driver_and_not_its_caller(tmp_path: 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(parts.driver.tell, lambda engine, now: [1 / 0])
         with pytest.RaisesGroup(ZeroDivisionError):
-            await parts.driver.run()
+            await parts.run_driver()
     with pytest.raises(Unavailable, match="stopping"):
         await parts.driver.ask(pending(), Everyone(), None)
 

@@ -466,15 +466,14 @@ class FakeNodeService:
 
     @cached_property
     def patients(self) -> Patients:
-        patients = Patients(
+        return Patients(
             PatientLinks(self.links_file),
             self.find_quickly,
             lambda: "NORD",
             self.revision.now,
             audit=Mock(),
+            not_asked_about=AsyncMock(return_value=None),
         )
-        patients.not_asked_about = AsyncMock(return_value=None)
-        return patients
 
     @cached_property
     def local_patients(self):

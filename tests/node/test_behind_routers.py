@@ -144,6 +144,6 @@ async def test_a_restored_clinic_shares_again_and_keeps_its_later_erasure(tmp_pa
         await save(owner, tmp_path / "backup")
         await erase(owner)
         await lose_and_restore(owner, tmp_path / "backup")
-        await until(lambda: not owner.service.restored_home.is_waiting(), 20)
+        await until(lambda: not owner.service.awaited_notes.is_waiting(), 20)
         await holder.stop()
         assert uids(await third.find()) == [uid(2)]

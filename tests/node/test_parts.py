@@ -1,37 +1,65 @@
-"""A node starts only with all of its guards."""
+"""The parts of a node are built in one direction, and none can be built without its guards."""
 
-import socket
-from operator import attrgetter
+import inspect
 
+import networkx as nx
 import pytest
 
-from meshpacs.common.addresses import parse_address
-from meshpacs.node.core.config_file import ConfigFile
-from meshpacs.node.parts import GUARDS, NodeParts
-from meshpacs.node.startup import open_node
+from meshpacs.features.whole_node import WholeNode
+from meshpacs.mesh.engine_driver import EngineDriver
+from meshpacs.node.audit.audit_log import AuditLog
+from meshpacs.node.decisions.node_decisions import NodeDecisions
+from meshpacs.node.erasure.restricted_copies import RestrictedCopies
+from meshpacs.node.outgoing.gate import Gate, Rules
+from meshpacs.node.outgoing.member_source import MemberSources
+from meshpacs.node.patients.patients import Patients
+from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.patient_naming import PatientNaming
+from meshpacs.node.search.finder import Finder
+from meshpacs.operation.operated_node import OperatedNode
+from tests.node.references import references
 from tests.node.whole_nodes import local_mesh
 
+GUARDS = [
+    (Gate, "rules"), (Gate, "check_current"), (Gate, "wait_for_key"), (Gate, "ask_for_consent"),
+    (Rules, "restored_home"), (Rules, "decisions"), (Rules, "excluded_holder"),
+    (MemberSources, "may_copy"), (AuditLog, "may_name"), (Patients, "not_asked_about"),
+    (PatientNaming, "kept_inside"), (Finder, "restricted"), (NodeDecisions, "apply_notes"),
+    (NodeDecisions, "awaits_notes"), (NodeDecisions, "_wrong_entries"),
+    (RestrictedCopies, "_without_consent"), (ReadAccess, "_without_consent"),
+    (EngineDriver.run, "answering"), (EngineDriver.run, "hide"),
+]  # fmt: skip
+"""The arguments that decide whether data about a patient may leave."""
 
-@pytest.mark.parametrize("guard", GUARDS)
-async def test_a_node_without_one_of_its_guards_neither_starts_nor_listens(
-    tmp_path, monkeypatch, guard
-):
-    connect = NodeParts._connect_guards
-    part, _, name = guard.rpartition(".")
 
-    def connect_all_others(parts, *arguments):
-        assert not hasattr(attrgetter(part)(parts), name), "a guard must have no default"
-        connect(parts, *arguments)
-        delattr(attrgetter(part)(parts), name)
+@pytest.mark.parametrize(("part", "guard"), GUARDS)
+def test_a_guard_is_an_argument_without_a_default(part, guard):
+    assert inspect.signature(part).parameters[guard].default is inspect.Parameter.empty
 
-    monkeypatch.setattr(NodeParts, "_connect_guards", connect_all_others)
-    async with local_mesh(tmp_path) as mesh:
-        nord = mesh.new_node("Nord")
-        nord.found_mesh()
-        # A node that got as far as listening would complain about this address instead.
-        with (
-            socket.create_server(parse_address(*nord.flags["mesh_listen"])),
-            pytest.raises(RuntimeError, match=f"The guard {guard} is not connected"),
-        ):
-            async with open_node(nord.kind, nord.home, ConfigFile(nord.home.config, nord.flags)):
-                pytest.fail("the node has started")
+
+async def references_in(folder, kind):
+    """Replication is on, so that its inner parts count, too."""
+    async with local_mesh(folder) as mesh:
+        node = (await mesh.founder(kind=kind, copies_least=2)).service
+        assert node.copies.parts is not None
+        # Some features hold the whole node in place of their parts, as others hold the context.
+        return references(node, follows_node=kind is not WholeNode)
+
+
+@pytest.mark.parametrize(("kind", "most"), [(OperatedNode, 6), (WholeNode, 9)])
+async def test_the_largest_cycle_of_references_does_not_grow(tmp_path, kind, most):
+    graph = await references_in(tmp_path, kind)
+    cycle = graph.subgraph(max(nx.strongly_connected_components(graph), key=len))
+    assert len(cycle) <= most, [path for *_, path in cycle.edges(data="path")]
+
+
+async def test_only_these_parts_refer_to_parts_that_are_created_after_them(tmp_path):
+    graph = await references_in(tmp_path, OperatedNode)
+    created = list(graph)
+    assert {edge for edge in graph.edges if created.index(edge[0]) < created.index(edge[1])} == {
+        ("membership", "list_notes"),
+        ("note_exchange", "set_back"),
+        ("attendances", "monitor"),
+        ("fetcher", "finder"),
+        ("monitor", "paths"),
+    }

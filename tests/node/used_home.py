@@ -90,7 +90,7 @@ async def _decide_about_patients(node):
     await service.restrictions.restrict("ID77F")
     await service.opt_outs.add([PatientId("ID77E", "")])
     await service.consents.give("ID77D")
-    await service.restrictions.change(lambda now: now)  # as emergency access does
+    await service.emergency_state.change(lambda now: now)  # as emergency access does
     await service.holds.hold(STUDY, "court")
     await rejections.send(node, rejections.instance(rejections.WRONG))
     await rejections.send(node, rejections.note())

@@ -115,7 +115,7 @@ class ExportedDecisions(Component):
     def _other_rows(self, exported: Exported) -> Iterator[Decision]:
         yield from self._objections(self._restrictions, Kind.RESTRICTION, exported)
         yield from self._objections(self._opt_outs, Kind.OPT_OUT, exported)
-        lacking = self._consents.lacking()
+        lacking = self._consents.recorded.lacking()
         for study in exported:
             if study.study_uid in self._unreleased:
                 waits = self._unreleased.waits.get(study.study_uid) not in (None, Wait.NOTHING)
@@ -174,7 +174,9 @@ class ExportedDecisions(Component):
         if await self._restrictions.covering(patient):
             return True
         read = self._context.executor.read
-        return self._consents.is_required and not await read(self._consents.of, patient)
+        return self._consents.recorded.is_required and not await read(
+            self._consents.recorded.of, patient
+        )
 
     # ------------------------------------------------------------ import
 
@@ -332,7 +334,7 @@ class ExportedDecisions(Component):
             if kind in OBJECTIONS:
                 ids -= listed[kind]
             elif kind is Kind.CONSENT:
-                ids = {patient for patient in ids if not self._consents.of(patient)}
+                ids = {patient for patient in ids if not self._consents.recorded.of(patient)}
             elif not (kind is Kind.NO_CONSENT and self._gets_own_consent(row)):
                 ids = set()
             name = row.patient_name
@@ -349,7 +351,7 @@ class ExportedDecisions(Component):
     def _gets_own_consent(self, row: Decision) -> bool:
         """Whether this clinic's consent for the row's Patient ID will decide about its study."""
         is_absent = self._context.archive.absent_studies([row.study_uid])
-        return bool(row.patient_id and self._consents.is_required and is_absent)
+        return bool(row.patient_id and self._consents.recorded.is_required and is_absent)
 
     def _fault(self, row: Decision, patient: StudyPatient, *, is_named: bool) -> LocalFault | None:
         """Why a row must not be applied to a patient; None if it may be."""
@@ -403,7 +405,9 @@ class ExportedDecisions(Component):
 
     def _consents_of(self, row: Decision, issuer: str, objected: Collection[str]) -> list[Consent]:
         day = self._consents.checked_day(row.date)
-        new = [patient for patient in self._ids(row, issuer) if not self._consents.of(patient)]
+        new = [
+            patient for patient in self._ids(row, issuer) if not self._consents.recorded.of(patient)
+        ]
         if new and row.patient_id in objected:
             raise LocalFault(
                 "A patient with this ID is or was restricted here.",
@@ -421,7 +425,7 @@ class ExportedDecisions(Component):
                 await self._holds.hold(uid, row.reason or "taken over from an export")
             return
         if uid in self._unreleased or (
-            row.decision is Kind.NO_CONSENT and self._consents.is_required
+            row.decision is Kind.NO_CONSENT and self._consents.recorded.is_required
         ):
             return
         if not await executor.read(executor.archive.absent_studies, [uid]):

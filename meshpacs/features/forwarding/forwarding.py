@@ -68,7 +68,7 @@ class Forwarding(Component):
         self._senders = {rule.name: self._new_sender(rule) for rule in self._rules}
         self._changes = StudyChanges(context.executor, self._note_changes)
         self._changing = trio.Lock()
-        self._is_restored = self._node.restored_home.is_waiting()
+        self._is_restored = self._node.awaited_notes.is_waiting()
         self._looked_us: float = inf
         self._gate_s = self._shrink_s = -inf
         self._page = ""
@@ -119,7 +119,7 @@ class Forwarding(Component):
             self.worker.start_soon(self._shrink)
         if not self._senders:
             return GATE_S
-        is_restored = self._node.restored_home.is_waiting()
+        is_restored = self._node.awaited_notes.is_waiting()
         if now_us < self._looked_us or is_restored != self._is_restored:
             await self.store.end_pauses(now_us)
             self._wake_all()

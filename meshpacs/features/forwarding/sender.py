@@ -249,7 +249,7 @@ class RuleSender(Component):
             if not entries:
                 return Verdict(State.HELD, LOOP), ()
         is_old = self._node.decisions.is_from_backup(max(study.received_us, progress.released_us))
-        if is_old or self._node.restored_home.holds_back(self._recipient):
+        if is_old or self._node.awaited_notes.holds_back(self._recipient):
             self.cause = RESTORED
             return Verdict(State.WAITING, RESTORED, self._context.clock.wall() + LATER_US), ()
         return Verdict(State.WAITING), _failed_last(entries, progress)
@@ -391,7 +391,7 @@ class RuleSender(Component):
                 or {entry.sop_uid for entry in entries} - now.progress.sent - await self.unsent(uid)
                 or await read(context.archive.correction, uid) != correction
                 or await read(contains, await self._withheld(), uid)
-                or self._node.restored_home.holds_back(self._recipient)
+                or self._node.awaited_notes.holds_back(self._recipient)
             ):
                 return True
             known = newest

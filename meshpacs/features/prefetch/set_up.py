@@ -18,7 +18,7 @@ def set_up(node: NodeService, migration: Migration) -> Prefetcher:
     def is_closed(uid: str) -> bool:
         """Whether a study is restricted, even if emergency access has opened it."""
         return is_restricted(uid) or any(
-            study.study_uid == uid for study in node.restrictions.borrowed()
+            study.study_uid == uid for study in node.emergency_state.borrowed()
         )
 
     kept = KeptSearches(

@@ -64,20 +64,6 @@ class Arrivals(Component):
         """The studies that the cache must keep."""
         return {uid for question in self._current() for uid in question.study_uids}
 
-    async def lacks_confined(self, sender: NodeId) -> bool:
-        """Whether a question from this clinic opens a study that has no copies, and is not here."""
-        context = self._context
-        confined = list[str]()
-        for question in self._store:
-            is_readable = question.gives_grant and not question.is_expired(context.clock.wall_s())
-            if question.peer == sender and not question.is_sent and is_readable:
-                if any(uid in question.unfetched for uid in question.confined):
-                    return True
-                confined += question.confined
-        if not confined:
-            return False
-        return bool(await context.executor.read(context.archive.absent_studies, confined))
-
     async def _fetch_due(self) -> None:
         await trio.lowlevel.checkpoint()
         wanted = [(question, uid) for question in self._current() for uid in question.unfetched]
@@ -154,3 +140,17 @@ class Arrivals(Component):
         else:
             what = phrase("{clinic} has sent a question.", clinic=clinic)
         return Problem(Health.FINE, what, "Open Questions on the web page.")
+
+
+async def lacks_confined(context: NodeContext, store: QuestionStore, sender: NodeId) -> bool:
+    """Whether a question from this clinic opens a study that has no copies, and is not here."""
+    confined = list[str]()
+    for question in store:
+        is_readable = question.gives_grant and not question.is_expired(context.clock.wall_s())
+        if question.peer == sender and not question.is_sent and is_readable:
+            if any(uid in question.unfetched for uid in question.confined):
+                return True
+            confined += question.confined
+    if not confined:
+        return False
+    return bool(await context.executor.read(context.archive.absent_studies, confined))

@@ -34,7 +34,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.readers.grants import GRANT_S
-from meshpacs.node.restored.restored_home import RestoredHome
+from meshpacs.node.restored.awaited_notes import AwaitedNotes
 from meshpacs.node.restrictions.confined import ConfinedStudies
 from meshpacs.query.delivery import is_uid
 
@@ -73,7 +73,7 @@ class QuestionExchange(Component):
     _submissions: Submissions
     _on_news: Callable[[], None]
     _decisions: NodeDecisions
-    _restored_home: RestoredHome
+    _awaited_notes: AwaitedNotes
 
     def __post_init__(self) -> None:
         self.refusals: dict[bytes, QuestionRefusal] = {}
@@ -117,7 +117,7 @@ class QuestionExchange(Component):
 
     def must_wait(self) -> bool:
         """Whether this node sends no question yet, because it was restored."""
-        return self._restored_home.is_waiting()
+        return self._awaited_notes.is_waiting()
 
     async def _contact_due(self) -> None:
         context = self._context

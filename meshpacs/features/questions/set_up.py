@@ -1,6 +1,8 @@
 """Adds questions to colleagues to a node."""
 
-from meshpacs.features.questions.arrivals import Arrivals
+from functools import partial
+
+from meshpacs.features.questions.arrivals import Arrivals, lacks_confined
 from meshpacs.features.questions.exchange import QuestionExchange
 from meshpacs.features.questions.questions import Questions
 from meshpacs.features.questions.rules import QuestionRules
@@ -19,7 +21,7 @@ def set_up(node: OperatedNode, reports: Reports) -> Questions:
     arrivals = Arrivals(context, store, node.fetcher, node.audit, node.notifier.send)
     exchange = QuestionExchange(
         context, store, rules, node.confined, reports.submissions, arrivals.wake, node.decisions,
-        node.restored_home,
+        node.awaited_notes,
     )  # fmt: skip
     questions = Questions(
         context, store, rules, exchange, arrivals, node.patients, reports,
@@ -27,7 +29,7 @@ def set_up(node: OperatedNode, reports: Reports) -> Questions:
     )  # fmt: skip
     reports.needs.asked_about = questions.study_uids
     node.copies.pinned.append(arrivals.kept)
-    node.absences.lacks_confined = arrivals.lacks_confined
+    node.absences.lacks_confined = partial(lacks_confined, context, store)
     node.decisions.follow(questions.reconcile, Home.questions)
     node.before_serving(exchange.start)
     node.add_workers(*questions.workers)

@@ -119,19 +119,24 @@ class AuditLog:
     """The audit log of a running node."""
 
     def __init__(
-        self, folder: Path, source: str, executor: ArchiveExecutor, notes: NoteStore, node: NodeId
+        self,
+        folder: Path,
+        source: str,
+        executor: ArchiveExecutor,
+        notes: NoteStore,
+        node: NodeId,
+        may_name: Callable[[str], bool],
     ) -> None:
-        """`source` names this node in the messages; `executor` knows the patients of studies."""
+        """`source` names this node in the messages; `executor` knows the patients of studies.
+
+        `may_name` says, in a worker thread, whether this clinic may know the patient of a study.
+        """
         self._folder = folder
         self._source = source
         self._executor = executor
         self._notes = notes
         self._node = node
-        self.may_name: Callable[[str], bool]
-        """Returns whether this clinic may know the patient of a study.
-
-        Called in a worker thread.
-        """
+        self.may_name = may_name
         self._waiting: list[Entry] = []
         self._recent: OrderedDict[tuple[Event, ActingUser, str, str, str], float] = OrderedDict()
         self._newest: tuple[int, str] | None = None

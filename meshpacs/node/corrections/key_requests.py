@@ -1,27 +1,21 @@
-"""`KeyRequests`: asks members for the keys of a study's corrections, and answers (PROTOCOL 11.12).
-
-A member gets them if it may have the study's images, or has them as an owner. An importer of a CD
-may be unknown to the other owner, so it proves that it has the pixels. A proof of the patient's
-name would not do: whoever received it could try names until one fits.
-"""
+"""`KeyRequests`: asks members for the keys of a study's corrections (PROTOCOL 11.12)."""
 
 import hmac
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Collection
 from contextlib import suppress
 
-from meshpacs.common.errors import MeshError, PeerFault, Unavailable
+from meshpacs.common.errors import MeshError, PeerFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.limits import MIB
 from meshpacs.common.structs import Component
-from meshpacs.common.workers import logged
 from meshpacs.mesh.protocol.messages import StudyKeys, WantKeys
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.corrections.correction_notes import unread_corrections
 from meshpacs.node.corrections.corrections import Corrections
-from meshpacs.node.outgoing.gate import Gate, OtherMember, Withheld
+from meshpacs.node.outgoing.gate import pixel_digest
 from meshpacs.node.signed_notes.exchange import NoteExchange
 from meshpacs.query.reported_images import NOT_READ
 
@@ -41,14 +35,9 @@ class KeyRequests(Component):
     _context: NodeContext
     _exchange: NoteExchange
     _corrections: Corrections
-    _gate: Gate
-    _may_copy: Callable[[NodeId, str], Awaitable[bool]]
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
-        self._context.requests.serve(WantKeys, self._answer)
-
-    # ------------------------------------------------------------ asking
 
     async def ask_holder(self, study_uid: str, holder: NodeId) -> None:
         """Get the keys that a fetch needs, before its first image."""
@@ -82,10 +71,10 @@ class KeyRequests(Component):
 
         if sent and (keys := await self._context.executor.read(new_keys)):
             await store.keep_keys([(store.digest(study_uid), key) for key in keys])
-            if not await self._is_absent(study_uid):  # a fetch applies them with its manifests
+            if not await self.is_absent(study_uid):  # a fetch applies them with its manifests
                 await self._corrections.apply_to_study(study_uid)
 
-    async def _is_absent(self, study_uid: str) -> bool:
+    async def is_absent(self, study_uid: str) -> bool:
         context = self._context
         return bool(await context.executor.read(context.archive.absent_studies, [study_uid]))
 
@@ -95,16 +84,16 @@ class KeyRequests(Component):
             return ()
         context = self._context
         own = await context.executor.read(self._corrections.ownership.our_instances, study_uid)
-        images = [entry for entry in await self._images(study_uid) if entry in own]
+        images = [entry for entry in await self.images(study_uid) if entry in own]
         chosen = images[:: max(1, len(images) // MAX_PROOFS)][:MAX_PROOFS]
         return tuple(
             [
-                (entry.sop_uid, await self._proof(entry, asker=context.node, asked=member))
+                (entry.sop_uid, await self.proof(entry, asker=context.node, asked=member))
                 for entry in chosen
             ]
         )
 
-    async def _images(self, study_uid: str) -> list[InstanceEntry]:
+    async def images(self, study_uid: str) -> list[InstanceEntry]:
         entries = await self._context.executor.read(self._context.archive.study_entries, study_uid)
         return [
             entry
@@ -112,51 +101,9 @@ class KeyRequests(Component):
             if entry.modality not in NOT_READ and entry.size_bytes <= MAX_PROVEN_BYTES
         ]
 
-    async def _proof(self, image: InstanceEntry, *, asker: NodeId, asked: NodeId) -> bytes:
+    async def proof(self, image: InstanceEntry, *, asker: NodeId, asked: NodeId) -> bytes:
         """Empty if the image has no pixels that can be read."""
         with suppress(MeshError):
-            if pixels := await self._gate.pixel_digest(image):
+            if pixels := await pixel_digest(self._context.executor, image):
                 return hmac.digest(pixels, asker + asked, "sha256")
         return b""
-
-    # ------------------------------------------------------------ answering
-
-    async def _answer(self, peer: NodeId, message: WantKeys) -> StudyKeys:
-        if len(message.proofs) > MAX_PROOFS:
-            raise PeerFault("It has sent too many proofs for one study.")
-        await self._exchange.catch_up_for_members()
-        keys = await self._context.executor.read(self._store.correction_keys, message.study_uid)
-        with logged("keys_withheld"):
-            if keys and await self._is_entitled(peer, message):
-                return StudyKeys(tuple(keys[:MAX_KEYS]))
-        return StudyKeys(())
-
-    async def _is_entitled(self, peer: NodeId, message: WantKeys) -> bool:
-        uid = message.study_uid
-        ownership = self._corrections.ownership
-        return (
-            peer in await self._context.executor.read(ownership.remaining_owners, uid)
-            or await self._may_read(peer, uid)
-            or await self._has_pixels(peer, message)
-            or await self._may_copy(peer, uid)
-        )
-
-    async def _may_read(self, peer: NodeId, study_uid: str) -> bool:
-        """Whether a member may read the study here, which must have its corrected patient."""
-        if await self._is_absent(study_uid):  # the gate would leave the decision to the holders
-            return False
-        await self._corrections.apply_to_study(study_uid)
-        try:
-            await self._gate.open(OtherMember(peer), study_uid, None)
-        except (Withheld, Unavailable):
-            return False
-        return True
-
-    async def _has_pixels(self, peer: NodeId, message: WantKeys) -> bool:
-        proofs = dict(message.proofs)
-        for image in await self._images(message.study_uid) if proofs else ():
-            if proof := proofs.get(image.sop_uid):
-                expected = await self._proof(image, asker=peer, asked=self._context.node)
-                if hmac.compare_digest(proof, expected):
-                    return True
-        return False

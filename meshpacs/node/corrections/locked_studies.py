@@ -5,13 +5,13 @@ is normal for a fetched study that has turned out to be a stranger's: its key ne
 of a co-owner's corrections are sought in the same way, but their studies are not locked.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from math import inf
 
 import trio
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import HOUR_S, Digest, NodeId
+from meshpacs.common.ids import HOUR_S, NodeId
 from meshpacs.common.phrases import counted, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component
@@ -41,9 +41,6 @@ FIRST_PAUSE_S = 5.0
 WAIT_S = 2.0
 """Seconds that a user waits for a key."""
 
-KEPT_S = 24 * HOUR_S
-"""Seconds that a key is kept without its study, whose images may still be on their way."""
-
 
 class LockedStudies(Component):
     _context: NodeContext
@@ -51,7 +48,6 @@ class LockedStudies(Component):
     _corrections: Corrections
     _requests: KeyRequests
     _audit: AuditLog
-    _is_fetching: Callable[[str], bool]
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
@@ -65,10 +61,7 @@ class LockedStudies(Component):
         self._pause_s = FIRST_PAUSE_S
         self._missed = MissedMembers(self._context)
         self._answered = trio.Event()
-        self.workers = (
-            Worker("locked_studies", self._ask_when_due, POLL_S),
-            Worker("study_keys", self._tidy_up, HOUR_S),
-        )
+        self.worker = Worker("locked_studies", self._ask_when_due, POLL_S)
 
     async def lock_at_start(self) -> None:
         """Lock studies before anything is served. The index may have their former patients."""
@@ -116,10 +109,9 @@ class LockedStudies(Component):
 
     def _ask_soon(self, member: NodeId, study_uids: Collection[str]) -> None:
         """Ask each member in a task of its own, so that a frozen one delays no other."""
-        worker = self.workers[0]
-        if worker.is_running:
+        if self.worker.is_running:
             if member not in self._due:
-                worker.start_soon(self._ask, member)
+                self.worker.start_soon(self._ask, member)
             self._due.setdefault(member, set()).update(study_uids)
 
     async def _ask(self, member: NodeId) -> None:
@@ -150,25 +142,6 @@ class LockedStudies(Component):
         with trio.move_on_after(WAIT_S):
             while self._due and study_uid in self._context.archive.locked:
                 await self._answered.wait()
-
-    async def _tidy_up(self) -> None:
-        """Forget the locks and keys of studies that have left the archive."""
-        context = self._context
-        archive = context.archive
-        store = self._store
-        if not store.table.notes.uses_study_keys:
-            return
-        idle = [uid for uid in archive.locked if not self._is_fetching(uid)]
-        for study_uid in await context.executor.read(archive.absent_studies, idle):
-            archive.set_locked(study_uid, is_locked=self._is_fetching(study_uid))
-        if not (studies := await store.studies_with_keys(before_s=store.now_s - KEPT_S)):
-            return
-
-        def gone() -> list[Digest]:
-            here = map(store.digest, (*archive.study_uids(), *archive.lost_studies(0)))
-            return [s for s in studies.difference(here) if not archive.hidden.files(s.hex())]
-
-        await store.delete_keys(await context.executor.read(gone))
 
     # ------------------------------------------------------------ telling users
 

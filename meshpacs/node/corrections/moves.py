@@ -24,6 +24,7 @@ from meshpacs.dataset.character_sets import default_codec
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.home import Home
 from meshpacs.node.core.study_events import MovedInstances
 from meshpacs.node.corrections.patient_corrections import StudyPart, describe_patient
 from meshpacs.node.corrections.views import MoveView
@@ -82,6 +83,22 @@ def describe_patients(records: Collection[Record]) -> str:
     return joined(*dict.fromkeys(map(describe_patient, records)), by=phrase(" and "))
 
 
+def _moves_file(home: Home) -> JsonFile[_Document]:
+    return JsonFile(home.moves_file, _Document, "undo no earlier moves")
+
+
+def moved_parts(home: Home) -> dict[bytes, MovedPart]:
+    """The erasures that are half of a move or of its undo, by digest. For worker threads."""
+    document = _moves_file(home).read()
+    found: dict[bytes, MovedPart] = {}
+    for is_undo, moves in ((False, document.moves), (True, document.undone)):
+        for move in moves:
+            series = tuple(sorted(set(move.instances.values())))
+            part = MovedPart(move.source if is_undo else move.target, series, is_undo)
+            found |= dict.fromkeys(move.erasures, part)
+    return found
+
+
 class SeriesMoves(Component):
     """Moves instances between studies that this clinic owns."""
 
@@ -95,7 +112,7 @@ class SeriesMoves(Component):
     _patients: Patients
 
     def __post_init__(self) -> None:
-        self._file = JsonFile(self._context.home.moves_file, _Document, "undo no earlier moves")
+        self._file = _moves_file(self._context.home)
         self._moving = trio.Lock()
 
     async def move(self, source: str, part: StudyPart, target: str, *, confirmed: bool) -> MoveView:
@@ -338,17 +355,6 @@ class SeriesMoves(Component):
             "This erasure belongs to no move that can be undone.",
             "Somebody else may have decided already. Reload the page.",
         )
-
-    def erased_parts(self) -> dict[bytes, MovedPart]:
-        """The erasures that are half of a move or of its undo, by digest. For worker threads."""
-        document = self._file.read()
-        found: dict[bytes, MovedPart] = {}
-        for is_undo, moves in ((False, document.moves), (True, document.undone)):
-            for move in moves:
-                series = tuple(sorted(set(move.instances.values())))
-                part = MovedPart(move.source if is_undo else move.target, series, is_undo)
-                found |= dict.fromkeys(move.erasures, part)
-        return found
 
     def _note(self, move: _Move, what: str) -> None:
         series = ", ".join(sorted(set(move.instances.values())))

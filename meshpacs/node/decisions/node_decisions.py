@@ -63,21 +63,21 @@ class NodeDecisions(Component):
     _exchange: NoteExchange
     _ownership: Ownership
     _links: PatientLinks
+    identities: IdentityNotes
+    apply_notes: Callable[[], Awaitable[None]]
+    """`Corrections.apply_notes`: applies the notes that the exchange only stores."""
+    awaits_notes: Callable[[], bool]
+    """`AwaitedNotes.is_waiting`: whether the node may lack decisions, as after a restore."""
+    _wrong_entries: Callable[[], Awaitable[Collection[tuple[str, str]]]]
+    """`PerformedSteps.wrong_entries`."""
 
     def __post_init__(self) -> None:
         self.erased_patients = ErasedPatients(self._context, self._exchange.store)
-        self.identities = IdentityNotes(self._context, self._exchange, self._ownership)
         self._stores: dict[Reconcile, HomeFile] = {}
         self._others: list[Reconcile] = []
         self._reconciling = trio.Lock()
         self._reconciled: int | None = None
         """The revision at the beginning of the last pass over all stores."""
-        self.apply_notes: Callable[[], Awaitable[None]]
-        """A guard without a default: applies the notes that the exchange only stores."""
-        self.wrong_entries: Callable[[], Awaitable[Collection[tuple[str, str]]]]
-        """A guard without a default; see `PerformedSteps.wrong_entries`."""
-        self.awaits_notes: Callable[[], bool]
-        """A guard without a default: whether the node may lack decisions, as after a restore."""
         self.sent_results: Callable[[Collection[str]], Awaitable[SentResults]] = _nothing_sent
         """Lets a decision tell staff what it means for the patients' charts."""
         self.forwarded_to: Callable[[Collection[str]], Awaitable[tuple[str, ...]]] = _nowhere
@@ -224,7 +224,8 @@ class NodeDecisions(Component):
 
     async def _resolver(self, only: Collection[str] | None) -> Resolver:
         erased = await trio.to_thread.run_sync(self.erased_patients.all)
-        return self._new(Resolver, erased, only, await self.wrong_entries() if only is None else ())
+        wrong_entries = await self._wrong_entries() if only is None else ()
+        return self._new(Resolver, erased, only, wrong_entries)
 
     def _new(
         self,

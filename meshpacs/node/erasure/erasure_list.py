@@ -45,12 +45,12 @@ class ErasureList(Component):
     _exchange: NoteExchange
     _ownership: Ownership
     _returned: ReturnedStudies
+    _moved_parts: Callable[[], Mapping[bytes, MovedPart]]
+    """Returns the erasures that belong to moves, by their digests. For worker threads."""
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
         self.released: ReleasedStudies = NothingReleased()
-        self.moved_parts: Callable[[], Mapping[bytes, MovedPart]] = dict
-        """Returns the erasures that belong to moves, by their digests. For worker threads."""
 
     def withdrawals(self) -> list[SignedNote]:
         """The erasures and restrictions that are not part of a batch."""
@@ -177,7 +177,7 @@ class ErasureList(Component):
         moved: Mapping[bytes, MovedPart] = {}
         if any(erasure.note.act == Act.WITHDRAW for erasure in ordered):
             with suppress(MeshError):  # a damaged file of moves must not hide the list
-                moved = await trio.to_thread.run_sync(self.moved_parts)
+                moved = await trio.to_thread.run_sync(self._moved_parts)
 
         def view(erasure: SignedNote) -> ErasureView:
             note = erasure.note

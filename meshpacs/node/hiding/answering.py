@@ -8,7 +8,6 @@ take no part. Only an emergency lets restricted ones take part (11.8).
 import hashlib
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
-from datetime import date
 
 import trio
 
@@ -17,7 +16,7 @@ from meshpacs.common.cache import Cache, unchanging
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.members import QUERYING_ROLES
-from meshpacs.common.structs import Component, replace
+from meshpacs.common.structs import Component
 from meshpacs.dataset.attributes import Level, Record
 from meshpacs.mesh.protocol.codec import pack
 from meshpacs.mesh.protocol.messages import (
@@ -34,21 +33,22 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.stalls import receive_unless_stalled
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.hiding import hidden_queries, name_exchange
+from meshpacs.node.hiding import name_exchange
 from meshpacs.node.hiding.name_exchange import (
-    GROUPS,
     MAX_OFFERED_POINTS,
     OFFERED_STEP,
     PATIENTS_AT_ONCE,
     Offer,
 )
+from meshpacs.node.hiding.query_meaning import QueryMeaning
 from meshpacs.node.outgoing.gate import Gate, OtherMember
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.granting import Granting
 from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.node.readers.patient_naming import share_of_limit
 from meshpacs.node.study_state.lost_studies import LostStudies
-from meshpacs.query.naming import BIRTH_DATE, stored_tokens
-from meshpacs.query.query import NamedPatient, Query, QueryRefused
+from meshpacs.query.naming import stored_tokens
+from meshpacs.query.query import NamedPatient, Query
 
 IDLE_S = 30.0
 """Seconds to wait for the asker's next message."""
@@ -74,8 +74,10 @@ _NO_PATIENT = IndexedPatient(row=0, study_uid="", birth_day=0, name="", patient_
 
 class HiddenAnswers(Component):
     _context: NodeContext
+    _meaning: QueryMeaning
     _gate: Gate
     _access: ReadAccess
+    _granting: Granting
     _lost: LostStudies
     _catch_up: Callable[[], Awaitable[None]]
     """Catches up with the signed notes, so that no restriction is missed."""
@@ -95,42 +97,9 @@ class HiddenAnswers(Component):
 
     # ------------------------------------------------------------ the query
 
-    def query_to_search(self, query: Query, asker: NodeId) -> Query:
-        """The true query for a partner. For a stranger, the outer one with its birth dates.
-
-        Raises:
-            QueryRefused: this node is listed as a partner, but cannot open the envelope.
-        """
-        context = self._context
-        if (hidden := query.hidden) is None:
-            return query
-        if context.node in hidden.partners:
-            link = context.stored_identity.identity.link
-            position = hidden.partners.index(context.node)
-            true_query = hidden_queries.open_envelope(
-                hidden.envelope, position, asker, public=link.public, private=link.private
-            )
-            if true_query is None:
-                raise QueryRefused("The envelope of the query cannot be opened.")
-            return true_query
-        keys = dict(query.keys)
-        if hidden.own_studies:
-            keys[BIRTH_DATE] = ()
-        elif days := self._granted_days(query, asker):
-            keys[BIRTH_DATE] = tuple(f"{date.fromordinal(day):%Y%m%d}" for day in days)
-        return replace(query, keys=tuple(sorted(keys.items())), named=None)
-
-    def _granted_days(self, query: Query, asker: NodeId) -> list[int]:
-        """The birth days in a query's groups for which its asker has a grant.
-
-        That includes earlier names, so a prior from before a marriage stays in the timeline.
-        """
-        groups = set(query.hidden.groups if query.hidden else ())
-        return sorted(self._access.grants.birth_days(asker, lambda day: day % GROUPS in groups))
-
     async def count_lost(self, query: Query, asker: NodeId) -> int:
         """The lost studies that may match a stranger's query, of patients whom it has named."""
-        if not self._granted_days(query, asker):
+        if not self._meaning.granted_days(query, asker):
             return 0
         lost = await self._lost.find(query, asker)
         patients = (_patient_of(uid, record) for uid, record in lost.items())
@@ -205,7 +174,7 @@ class HiddenAnswers(Component):
         key = asker, _digest(sought)
         is_counted = self._opened.get(key) is None
         self._opened.add(key, value=True, weight=1)
-        await self._access.grant_introduced(asker, patient, is_counted=is_counted)
+        await self._granting.grant_introduced(asker, patient, is_counted=is_counted)
 
     async def _offer(
         self,
@@ -218,7 +187,7 @@ class HiddenAnswers(Component):
         """Step 2; None if the asker has reached its daily limit, or the group is too large."""
         points = name_exchange.sought_points(sought)
         # A miss counts too, or a member could try all birth dates. A repetition is free.
-        if not await self._access.count_sought(
+        if not await self._granting.count_sought(
             asker, sought.group, _digest(sought), share, is_emergency=emergency is not None
         ):
             return None

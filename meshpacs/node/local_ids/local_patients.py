@@ -25,7 +25,7 @@ from meshpacs.dataset.attributes import (
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.init_join import is_default_issuer
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.patients.patients import Patients
+from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.person import (
     PERSON_TAGS,
     SEX,
@@ -37,6 +37,7 @@ from meshpacs.node.patients.person import (
 )
 from meshpacs.node.patients.timeline import has_only_attachments
 from meshpacs.node.patients.views import StudyPatient
+from meshpacs.node.search.finder import Finder
 from meshpacs.node.worklist.ordered_studies import OrderedStudies, OrderedStudy
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME, moment_of
@@ -46,9 +47,14 @@ from meshpacs.query.same_person import Ids, compare
 
 class LocalPatients(Component):
     _context: NodeContext
-    _patients: Patients
+    _links: PatientLinks
+    _finder: Finder
     _ownership: Ownership
     _orders: OrderedStudies
+
+    @property
+    def _own_issuer(self) -> str:
+        return self._context.config.config.issuer
 
     async def with_id(self, number: str) -> list[Person]:
         """This clinic's patients with an ID, the newest first: of its studies, or else ordered.
@@ -92,7 +98,7 @@ class LocalPatients(Component):
         contested: dict[str, list[StudyPatient]] = {}
         for patient in patients:
             others = known.get(patient.number, set()) - {(patient.patient_name, patient.birth_date)}
-            if others or self._patients.links.rejections_of(patient):
+            if others or self._links.rejections_of(patient):
                 contested.setdefault(patient.number, []).append(patient)
         return contested
 
@@ -107,7 +113,7 @@ class LocalPatients(Component):
         people = self._people_in(studies)
         if not any(_is_stranger(one.patient, [other]) for one, other in combinations(people, 2)):
             return people
-        own_issuer = self._patients.own_issuer
+        own_issuer = self._own_issuer
         context = self._context
         outside = await context.executor.read(context.archive.outside_studies, number, own_issuer)
         examined_here = [study for study in studies if study_uid_of(study) not in outside]
@@ -119,14 +125,14 @@ class LocalPatients(Component):
         first: dict[StudyPatient, Match] = {}
         for study in studies:
             first.setdefault(patient_in(study.record), study)
-        return list(map(self._patients.person, first.values()))
+        return list(map(self._links.person, first.values()))
 
     async def scheduled(self) -> list[Match]:
         """The patients of the worklist, with their sex."""
         return list(map(self._as_match, await self._orders.in_worklist()))
 
     def _as_match(self, entry: OrderedStudy) -> Match:
-        patient = replace(entry.patient, issuer=entry.patient.issuer or self._patients.own_issuer)
+        patient = replace(entry.patient, issuer=entry.patient.issuer or self._own_issuer)
         return Match(record_of(patient) | {SEX: (entry.sex,)}, ())
 
     async def newest_study(self, person: Person) -> str:
@@ -145,7 +151,7 @@ class LocalPatients(Component):
         It is empty only if this node has received the images without one. Anywhere else, that would
         make another clinic's Patient ID one of this clinic's.
         """
-        image = await self._first_image(study_uid) if shown == self._patients.own_issuer else None
+        image = await self._first_image(study_uid) if shown == self._own_issuer else None
         return "" if image and image.received and not image.states_issuer else shown
 
     async def _first_image(self, study_uid: str) -> FirstImage | None:
@@ -155,7 +161,7 @@ class LocalPatients(Component):
         """The studies here that have this local ID, the newest first."""
         tags = {*PERSON_TAGS, ACCESSION, STUDY_DATE, STUDY_TIME, tag_of("ModalitiesInStudy")}
         query = Query(Level.STUDY, ((PATIENT_ID, (number,)),), tuple(sorted(tags)))
-        found = await self._patients.search(query, local_only=True)
+        found = await self._finder.find_quickly(query, local_only=True)
         studies = [study for study in found.matches if await self._has_local_id(study)]
         return sorted(studies, key=lambda study: moment_of(study.record), reverse=True)
 
@@ -166,7 +172,7 @@ class LocalPatients(Component):
         outside issuer of a study that this clinic owns may be that one.
         """
         context = self._context
-        own = self._patients.own_issuer
+        own = self._own_issuer
         issuer = patient_in(study.record).issuer
         if issuer and issuer == own:
             return True

@@ -108,14 +108,14 @@ class Rules(NamedTuple):
     """The rules that withhold studies, in the order in which the gate asks them."""
 
     restored_home: Rule
-    """Waits for the notes that a restored home lacks.
+    """`AwaitedNotes.withheld` waits for the notes that a restored home lacks.
 
     It comes first, as the other rules need them.
     """
     decisions: Rule
-    """Restrictions, opt-outs, missing consents, and unreleased and returned studies."""
+    """`Recipients.withheld`: restricted, opted-out, unconsented, unreleased, returned studies."""
     excluded_holder: Rule
-    """Studies whose owner does not allow this clinic to pass them on."""
+    """`ExcludedStudies.withheld`: those whose owner does not let this clinic pass them on."""
 
 
 _recipient: ContextVar[Recipient] = ContextVar("recipient", default=LocalUser())  # noqa: B039
@@ -184,6 +184,11 @@ class Gate:
         names: Callable[[], Mapping[NodeId, str]],
         access: ReadAccess | None,
         activity: MemberActivity | None,
+        *,
+        rules: Rules | tuple[()],
+        check_current: Callable[[Recipient], None],
+        wait_for_key: Callable[[str], Awaitable[None]] | None,
+        ask_for_consent: Callable[[str], Awaitable[None]] | None,
     ) -> None:
         """`names` returns the members' names, for the audit log. Collections have no `access`."""
         self._access = access
@@ -192,16 +197,15 @@ class Gate:
         self._transcoder = transcoder
         self._audit = audit
         self._names = names
-        self.rules: Rules
-        """A guard without a default: until it is set, the gate opens nothing."""
-        self.check_current: Callable[[Recipient], None]
-        """A guard without a default: raises while decisions about studies may be missing here."""
+        self.rules = rules
+        self.check_current = check_current
+        """`AwaitedNotes.check`: raises while decisions about studies may be missing here."""
         self.pending: list[Callable[[str], Awaitable[None]]] = []
         """Callbacks that wait until a feature has hidden a study's erased or rejected images."""
-        self.wait_for_key: Callable[[str], Awaitable[None]] | None = None
-        """Asks for the key of a locked study, and waits briefly."""
-        self.ask_for_consent: Callable[[str], Awaitable[None]] | None = None
-        """Asks the owner of a copy that lacks consent whether that is still so."""
+        self._wait_for_key = wait_for_key
+        """`LockedStudies.wait_for_key`: asks for the key of a locked study, and waits briefly."""
+        self._ask_for_consent = ask_for_consent
+        """`EarlierCopies.ask_now`: asks the owner of a copy whether it still lacks consent."""
 
     async def wait_hidden(self, study_uid: str) -> None:
         """Wait until the instances that arrived after their rejection or erasure are hidden."""
@@ -236,8 +240,8 @@ class Gate:
             return None
         is_locked = partial(self._executor.read, self._access.is_locked, study_uid)
         if isinstance(to, LocalUser) and study_uid in self._access.locked and await is_locked():
-            if self.wait_for_key is not None:
-                await self.wait_for_key(study_uid)
+            if self._wait_for_key is not None:
+                await self._wait_for_key(study_uid)
             if study_uid in self._access.locked:
                 raise Withheld(is_locked=True)
         reader = to.node if isinstance(to, OtherMember) else self._access.node
@@ -246,8 +250,8 @@ class Gate:
         unreadable = partial(self._access.unreadable, reader, [study_uid])
         if not await unreadable():
             return None
-        if isinstance(to, LocalUser) and self.ask_for_consent is not None:
-            await self.ask_for_consent(study_uid)
+        if isinstance(to, LocalUser) and self._ask_for_consent is not None:
+            await self._ask_for_consent(study_uid)
             if not await unreadable():
                 return None
         part = await self._executor.read(self._access.own_part, reader, study_uid)
@@ -299,16 +303,17 @@ class Gate:
         contents = Contents(self._executor.archive)
         return await self._executor.read(contents.read_file, name, root, offset, count)
 
-    async def pixel_digest(self, entry: InstanceEntry) -> bytes:
-        """The digest of an instance's stored pixels, which no rule withholds; empty without any."""
 
-        def read() -> bytes:
-            data = Contents(self._executor.archive).read_corrected(entry.content, ())
-            digest = value_digests(data, entry.transfer_syntax).get(PIXEL_DATA, b"")
-            has_pixels = digest.removesuffix(entry.transfer_syntax.encode()) not in (b"", EMPTY)
-            return digest if has_pixels else b""
+async def pixel_digest(executor: ArchiveExecutor, entry: InstanceEntry) -> bytes:
+    """The digest of an instance's stored pixels, which no rule withholds; empty without any."""
 
-        return await self._executor.read(read)
+    def read() -> bytes:
+        data = Contents(executor.archive).read_corrected(entry.content, ())
+        digest = value_digests(data, entry.transfer_syntax).get(PIXEL_DATA, b"")
+        has_pixels = digest.removesuffix(entry.transfer_syntax.encode()) not in (b"", EMPTY)
+        return digest if has_pixels else b""
+
+    return await executor.read(read)
 
 
 def _is_no_reader(to: Recipient) -> bool:

@@ -126,6 +126,8 @@ class Patients(Component):
     issuer: Callable[[], str]
     revision: Stamp
     audit: Callable[[PatientId, str], None]
+    not_asked_about: Callable[[str], Awaitable[NotAsked | None]]
+    """`Recipients.not_asked_about`: says if the node must not seek a study's priors by itself."""
     issuers: Callable[[], Mapping[NodeId, str]] = dict
     name: Callable[..., Awaitable[tuple[NamedPatient, ...]]] = _none
     """Returns the names with which queries get these patients' studies from separate practices."""
@@ -137,14 +139,12 @@ class Patients(Component):
         _none
     )
     """Returns those who have a Patient ID that means somebody else here; see `LocalPatients`."""
+    scheduled: Callable[[], Awaitable[Sequence[Match]]] = _none
+    """Returns the patients of this clinic's worklist; see `LocalPatients`."""
     is_matching_on: Callable[[], bool] = lambda: False
     """Returns the setting `priors.matching`."""
 
     def __post_init__(self) -> None:
-        self.not_asked_about: Callable[[str], Awaitable[NotAsked | None]]
-        """A guard without a default: says if the node must not seek a study's priors by itself."""
-        self.scheduled: Callable[[], Awaitable[Sequence[Match]]]
-        """Returns the patients of this clinic's worklist."""
         self._changing = trio.Lock()
         self._known = Cache[Match](MAX_KNOWN_PATIENTS, KNOWN_S, self.revision, trio.current_time)
         """The match of each study whose patient was asked for."""

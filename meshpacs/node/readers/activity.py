@@ -21,6 +21,7 @@ from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.granting import Granting
 from meshpacs.node.readers.grants import Reason, digest
 from meshpacs.query.naming import exact_values, is_for_upkeep
 from meshpacs.query.query import Query, Row
@@ -46,6 +47,7 @@ class _Listing(Mutable):
 class MemberActivity(Component):
     _context: NodeContext
     _access: ReadAccess
+    _granting: Granting
     _ownership: Ownership
     _audit: AuditLog
 
@@ -166,7 +168,7 @@ class MemberActivity(Component):
 
     async def _unusual_grants(self) -> AsyncIterator[Problem]:
         context = self._context
-        for member, at_s in self._access.refused_s.items():
+        for member, at_s in self._granting.refused_s.items():
             if abs(context.clock.wall_s() - at_s) < DAY_S:
                 yield Problem(
                     Health.DEGRADED,

@@ -19,14 +19,14 @@ from meshpacs.mesh.replication.coverage import (
     Confirmations,
     Coverage,
     coverage_of,
-    is_stop_believed,
     witnesses,
 )
 from meshpacs.mesh.replication.forecast import Shortfall, forecast, return_hour
 from meshpacs.mesh.replication.holder_sets import HolderSets
-from meshpacs.mesh.replication.presence import ALWAYS, WEEK, Attendance, unpack_hours
+from meshpacs.mesh.replication.presence import ALWAYS, WEEK
 from meshpacs.node.core.checks import WEEKDAYS, day_of, time_of
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.replication.attendances import Attendances, attendance_of
 from meshpacs.node.replication.confirmation_requests import ConfirmationRequests
 from meshpacs.node.replication.statements import Statements, statement_of
 from meshpacs.query.naming import exact_values
@@ -54,7 +54,7 @@ SHORTFALLS = 3
 class Absences(Component):
     _context: NodeContext
     _statements: Statements
-    _absent_hours: Callable[[NodeId], int]
+    _attendances: Attendances
     _is_emergency: Callable[[], bool]
     """Whether this clinic seeks or has emergency access, to studies that only their owner has."""
 
@@ -72,17 +72,6 @@ class Absences(Component):
         """Whether a member shows this clinic alone a study that is not here. No set has it."""
         self._asking_ahead: trio.Event | None = None
         """The end of the requests that `expect_search` has begun."""
-        self.is_clock_wrong: Callable[[], bool] = lambda: False
-        """Whether this node cannot tell the time, and so cannot tell who is due back."""
-
-    def is_stop_believed(self, node: NodeId) -> bool:
-        """Whether a member has stopped cleanly, and is not expected back yet."""
-        context = self._context
-        stated = statement_of(context, node)
-        member = context.roster.members().get(node)
-        if stated is None or member is None or self.is_clock_wrong():
-            return False
-        return is_stop_believed(stated, self._attendance(member), context.clock.wall_s())
 
     # ------------------------------------------------------------ searches
 
@@ -156,12 +145,16 @@ class Absences(Component):
         """How much of each absent member with a statement the search has reached elsewhere."""
         roster = self._context.roster.members()
         now_s = self._context.clock.wall_s()
-        attendances = {node: self._attendance(roster[node]) for node in stated if node in roster}
+        attendances = {
+            node: self._attendances.of(roster[node]) for node in stated if node in roster
+        }
         coverages = {
             node: coverage_of(node, stated, answers, confirmations, attendance, now_s)
             for node, attendance in attendances.items()
         }
-        if self.is_clock_wrong():  # nobody is known to be still off, so no clean stop is believed
+        if (
+            self._attendances.is_clock_wrong()
+        ):  # nobody is known to be still off, so no clean stop is believed
             for node, coverage in coverages.items():
                 coverages[node] = replace(coverage, since_s=max(1, stated[node].made_s))
         for node, coverage in coverages.items():
@@ -326,7 +319,11 @@ class Absences(Component):
 
     def _back_s(self, node: NodeId) -> int:
         member = self._context.roster.members().get(node)
-        return expected_back_s(self._context, member, self._absent_hours(node)) if member else 0
+        return (
+            expected_back_s(self._context, member, self._attendances.absent_hours(node))
+            if member
+            else 0
+        )
 
     def _time(self, at_s: int) -> str:
         """A time; only the day if it is midnight, as the end of an announced absence is."""
@@ -335,15 +332,14 @@ class Absences(Component):
             day_of(at_s * SECOND) if is_day else time_of(at_s * SECOND, self._context.clock.wall())
         )
 
-    def _attendance(self, member: Member) -> Attendance:
-        return _attendance(member, self._absent_hours(member.node))
-
     # ------------------------------------------------------------ the forecast
 
     def forecast(self) -> Iterator[Problem]:
         """Notes on the periods of the next week in which most studies will be out of reach."""
         context = self._context
-        members = {n: self._attendance(m) for n, m in context.roster.members().items() if m.answers}
+        members = {
+            n: self._attendances.of(m) for n, m in context.roster.members().items() if m.answers
+        }
         for node, attendance in members.items():
             if not has_learnt_hours(context, node):
                 attendance.hours = ALWAYS  # only its announced absence counts
@@ -406,15 +402,10 @@ def expected_back_s(context: NodeContext, member: Member, absent_hours: int) -> 
         return min(member.away_until_s, LATEST_S)
     if absent_hours > LATE_HOURS:
         return 0
-    attendance = _attendance(member, absent_hours)
+    attendance = attendance_of(member, absent_hours)
     stated = statement_of(context, member.node)
     has_stopped = stated is not None and stated.stopped
     return (return_hour(attendance, now_s // HOUR_S, has_stopped=has_stopped) or 0) * HOUR_S
-
-
-def _attendance(member: Member, absent_hours: int) -> Attendance:
-    hours = unpack_hours(member.hours) if member.hours else ALWAYS
-    return Attendance(hours, member.away_until_s // HOUR_S, absent_hours)
 
 
 def _percent(share: float) -> int:

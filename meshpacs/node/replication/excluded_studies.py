@@ -4,7 +4,7 @@ That clinic's users may fetch the owner's studies. Other members neither find no
 except the owner, and an allowed member that takes over a lease (PROTOCOL 10.8).
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from math import inf
 
@@ -16,7 +16,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import Changed, StudyChanges
 from meshpacs.node.outgoing.gate import CopyHolder, OtherMember, Recipient
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.replication_state import ReplicationState
 from meshpacs.node.study_state.allowed_holders import allowed_holders
 
 ROSTER_S = 1.0
@@ -27,12 +27,11 @@ class ExcludedStudies:
     """The gate's rule for these studies. It applies even while this node's replication is off."""
 
     def __init__(
-        self, context: NodeContext, ownership: Ownership, store: Callable[[], CopyStore | None]
+        self, context: NodeContext, ownership: Ownership, replication: ReplicationState
     ) -> None:
-        """`store` returns the open `CopyStore`, if any."""
         self._context = context
         self._ownership = ownership
-        self._store = store
+        self._replication = replication
         self._lists: Mapping[NodeId, tuple[NodeId, ...]] = {}
         """For each origin whose owner excludes this node, the members that the owner allows."""
         self._lists_s = -inf
@@ -78,7 +77,7 @@ class ExcludedStudies:
 
         Such a lease remains if the owner has changed its list, or has left.
         """
-        store = self._store()
+        store = self._replication.store
         if store is not None and origins and self._studies:
             with suppress(MeshError):
                 return await store.call(store.studies_from, origins)

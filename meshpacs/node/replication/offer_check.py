@@ -6,7 +6,6 @@ member could read any study unnoticed. A holder that has not made the offer asks
 """
 
 import sqlite3
-from collections.abc import Callable
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component
@@ -15,7 +14,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
-from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.replication_state import ReplicationState
 
 ANSWER_S = 5.0
 
@@ -24,8 +23,7 @@ class OfferCheck(Component):
     _context: NodeContext
     _access: ReadAccess
     _ownership: Ownership
-    _store: Callable[[], CopyStore | None]
-    """Returns the open `CopyStore`, if any."""
+    _replication: ReplicationState
 
     def __post_init__(self) -> None:
         self._context.requests.serve(AskOffered, self._answer)
@@ -70,5 +68,5 @@ class OfferCheck(Component):
             rows = con.execute("SELECT decider FROM studies WHERE study_uid = ?", (study_uid,))
             return bool(offered), {NodeId(node) for (node,) in rows}
 
-        store = self._store()
+        store = self._replication.store
         return (False, set()) if store is None else await store.do(read)

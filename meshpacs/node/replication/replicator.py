@@ -41,7 +41,6 @@ from meshpacs.node.replication.copy_server import CopyServer
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.replication.disks.disk_export import DiskExport
 from meshpacs.node.replication.disks.disk_import import DiskImport
-from meshpacs.node.replication.excluded_studies import ExcludedStudies
 from meshpacs.node.replication.fetched_cache import FetchedCache
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
 from meshpacs.node.replication.hourly_contacts import HourlyContacts
@@ -50,11 +49,11 @@ from meshpacs.node.replication.last_copies import LastCopies
 from meshpacs.node.replication.leased_copy_eviction import LeasedCopyEviction
 from meshpacs.node.replication.link_pool import LinkPool
 from meshpacs.node.replication.moves import Moves
-from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.replication.offers import Offers
 from meshpacs.node.replication.own_policy import OwnPolicy
 from meshpacs.node.replication.pending_writes import PendingWrites
 from meshpacs.node.replication.popular_studies import PopularStudies
+from meshpacs.node.replication.replication_state import ReplicationState
 from meshpacs.node.replication.storage_proofs import StorageProofs
 from meshpacs.node.replication.study_rules import StudyRules
 from meshpacs.node.replication.takeover import Takeover
@@ -116,6 +115,7 @@ class Replicator:
         rules: StudyRules,
         access: ReadAccess,
         repair_links: Bulk,
+        state: ReplicationState,
         times: Intervals | None = None,
     ) -> None:
         self._context = context
@@ -126,6 +126,7 @@ class Replicator:
         self._manifests = manifests
         self._rules = rules
         self._repair_links = repair_links
+        self._state = state
         self._ownership = rules.ownership
         self._times = times or Intervals()
         self.lost: Mapping[str, bool] = {}
@@ -140,8 +141,6 @@ class Replicator:
         self.pinned: list[Callable[[], Collection[str]]] = []
         """Functions that each return the studies that the cache must keep for another feature."""
         self.popular = PopularStudies(context, access, lambda: self.store)
-        self.offer_check = OfferCheck(context, access, self._ownership, lambda: self.store)
-        self.excluded = ExcludedStudies(context, self._ownership, lambda: self.store)
         self._disk_lock = trio.Lock()
         """Held while a portable disk is written or read."""
         context.requests.serve_links(LinkPurpose.COPIES, self._serve_copies)
@@ -228,6 +227,8 @@ class Replicator:
             await parts.demand.update_wanted()  # before the holders renew their leases
             await parts.contacts.load()
             self._parts = parts  # first: the members that the workers contact call back at once
+            self._state.store = store
+            self._state.attendance = parts.contacts.attendance
             async with trio.open_nursery() as nursery:
                 await nursery.start(context.workers.run, links.worker, *self._workers_of(parts))
                 while self._least == least and context.config.config.copies_policy == name:
@@ -235,7 +236,8 @@ class Replicator:
                     await trio.sleep(self._times.look_s)
                 nursery.cancel_scope.cancel()
         finally:
-            self._parts = None
+            self._parts = self._state.store = None
+            self._state.attendance = {}
             self.lost = {}
             with trio.CancelScope(shield=True):
                 if isinstance(policy, OwnPolicy):
@@ -456,11 +458,6 @@ class Replicator:
         offers = parts.store.offers
         held = await parts.store.do(lambda _: offers.held_bytes() - offers.coming_bytes())
         return held, (await parts.cache.view()).bytes
-
-    def absent_hours(self, node: NodeId) -> int:
-        """The usual hours that a member has missed since it was last online."""
-        known = self._parts.contacts.attendance.get(node) if self._parts else None
-        return known.absent_hours if known else 0
 
     def _working_parts(self) -> ReplicationParts:
         if self._parts is None:

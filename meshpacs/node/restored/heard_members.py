@@ -1,4 +1,4 @@
-"""The stored record of a restored node's wait, and its checklist; see `restored_home.py`."""
+"""The stored record of a restored node's wait, and its checklist; see `awaited_notes.py`."""
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import JsonFile

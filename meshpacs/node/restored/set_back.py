@@ -19,7 +19,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.checks import time_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.restored.restored_home import RestoredHome
+from meshpacs.node.restored.awaited_notes import AwaitedNotes
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 
@@ -36,12 +36,13 @@ class SetBack(Component):
     _context: NodeContext
     _exchange: NoteExchange
     _audit: AuditLog
-    _restored_home: RestoredHome
+    _awaited_notes: AwaitedNotes
 
     def __post_init__(self) -> None:
         self._file = JsonFile(self._context.home.set_back, _Period)
         self._store = self._exchange.store
         self._compared_at_start_s = self._last_compared_s(self._store.now_s)
+        # Set late: the wait that a returned note begins needs the exchange.
         self._exchange.on_own_note = self._note_returned
         awaits_notes = self._context.home.heard_since_restore.exists()
         self._was_marked = awaits_notes and not self._file.now.since_s
@@ -71,7 +72,7 @@ class SetBack(Component):
         home = self._context.home
         known = self._file.now
         if signed_s > known.until_s and not home.restored.exists():
-            self._restored_home.begin_waiting()  # this member may not know all later decisions
+            self._awaited_notes.begin_waiting()  # this member may not know all later decisions
             alive_s = max(self._last_compared_s(signed_s), min(self._compared_at_start_s, signed_s))
             until_s = max(self._store.now_s, signed_s)
             since_s = known.since_s or alive_s or signed_s
@@ -83,7 +84,7 @@ class SetBack(Component):
         """Report the lost period, but not while its acknowledgement would end a wait for notes."""
         if self._context.is_dedicated_relay:
             return
-        if (period := self._file.now).since_s and not self._restored_home.is_waiting():
+        if (period := self._file.now).since_s and not self._awaited_notes.is_waiting():
             now_us = self._context.clock.wall()
             since, until = (time_of(s * SECOND, now_us) for s in (period.since_s, period.until_s))
             yield Problem(

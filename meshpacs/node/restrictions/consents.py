@@ -2,19 +2,14 @@
 
 A consent is a row of the table and has no signed note, so a lost consent counts as a refusal. A
 withdrawal is a restriction. The setting has a note, so that an older backup does not switch it off.
-
-A consent is interpreted more narrowly than an objection: it covers only a study's current Patient
-ID, with its issuer, and a study of two patients needs the consent of both. One under the ID of an
-unidentified patient ends with its merge, since nobody can tell which bearer of that ID gave it.
 """
 
 from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime
-from threading import Lock
 
 import trio
 
-from meshpacs.common import limits, quoting
+from meshpacs.common import quoting
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
@@ -25,7 +20,7 @@ from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker, logged
-from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
+from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.config_change import change_settings
@@ -33,7 +28,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.node.patients.views import PatientLink
-from meshpacs.node.restrictions.patient_studies import OwnStudiesWhere
+from meshpacs.node.restrictions.recorded_consents import KNOWN_NOTES, RecordedConsents, numbers_in
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import ISSUERS, OPT_IN, DecisionTable, Purpose, read_consents
 from meshpacs.node.restrictions.views import Consent, ConsentView, RestrictionView
@@ -43,15 +38,13 @@ from meshpacs.typed.days import read_day
 POLL_S = 2.0
 """Seconds until replication hears of a changed setting or link. The gate obeys them at once."""
 
-KNOWN_NOTES = "opt-in notes"
-"""The key of the stored fact that lists the opt-in notes which this home has applied."""
-
 
 class Consents(Component):
-    """Records and withdraws consents, and knows the studies that lack one."""
+    """Records and withdraws consents."""
 
     _context: NodeContext
     _table: DecisionTable
+    recorded: RecordedConsents
     _restrictions: Restrictions
     _links: PatientLinks
     _exchange: NoteExchange
@@ -60,97 +53,16 @@ class Consents(Component):
     def __post_init__(self) -> None:
         self._resolver = self._restrictions.resolver
         self._store = self._exchange.store
-        self._lock = Lock()
-        self._lacks: dict[str, bool] = {}
-        """By study, whether it lacks consent. Entries are dropped when that may have changed."""
-        self._transaction = -1
-        """The last transaction of the index whose changed studies were dropped from `_lacks`."""
-        self._basis: object = None
-        self._linked: tuple[PatientLink, ...] = ()
         self._told_links: tuple[PatientLink, ...] | None = None
-        self._changed: list[str] = []
-        """Patient IDs whose studies are still to be dropped from `_lacks`."""
-        self._table.on_consent = self._changed.extend
         self._deciding = trio.Lock()
         self._reconciling = trio.Lock()
         self._exchange.on_new({Act.OPT_IN}, self._apply_new)
         self.worker = Worker("consents", self.catch_up, POLL_S)
 
-    # ------------------------------------------------------------ which studies
-
-    @property
-    def is_required(self) -> bool:
-        return self._is_set or bool(self._unknown_notes())
-
-    def of(self, patient_id: PatientId) -> Consent | None:
-        """The consent under this Patient ID, or a linked one. For worker threads."""
-        return self._first(self._resolver.person(patient_id))
-
-    def _first(self, person: Iterable[PatientId]) -> Consent | None:
-        for wanted in dict.fromkeys(map(self._resolver.shortened, person)):
-            for consent in read_consents(self._table.select, wanted.number):
-                if consent.patient == wanted and not self._has_ended_with_merge(consent):
-                    return consent
-        return None
-
-    def _has_ended_with_merge(self, consent: Consent) -> bool:
-        merges = self._resolver.identifications(consent.patient)
-        return any(consent.at_us <= merge.at_us for merge in merges)
-
-    def lacking(self) -> Collection[str]:
-        """This clinic's studies that need a consent and have none, including later arrivals."""
-        if not self.is_required:
-            return ()
-        links = self._links.all()
-        basis = self._resolver.ownership_state()
-        if basis != self._basis or links is not self._linked:
-            with self._lock:
-                numbers = _numbers(set(links) ^ set(self._linked))
-                if basis != self._basis or "" in numbers:  # a study without a Patient ID
-                    self._lacks.clear()
-                self._changed.extend(numbers)
-                self._basis = basis
-                self._linked = links
-        return OwnStudiesWhere(self._context.archive, self._is_lacking)
-
-    def _is_lacking(self, study_uid: str) -> bool:
-        """Whether a study needs a consent and has none.
-
-        This is decided study by study, because a set that was made before a search would miss the
-        studies that arrive during it.
-        """
-        archive = self._context.archive
-        with self._lock:
-            begun, ended = archive.transactions
-            if begun != self._transaction or self._changed:
-                numbers = self._changed[:]
-                if len(numbers) > limits.CONSENTS_AT_ONCE:
-                    self._lacks.clear()
-                elif self._lacks:
-                    changed = archive.studies_since(self._transaction)
-                    for uid in (*changed, *self._studies_with(numbers)):
-                        self._lacks.pop(uid, None)
-                del self._changed[: len(numbers)]
-                self._transaction = ended
-            if (lacks := self._lacks.get(study_uid)) is None:
-                people = self._resolver.people_in(study_uid)
-                lacks = not all(map(self._first, people or ()))
-                if people is not None:
-                    self._lacks[study_uid] = lacks
-            return lacks
-
-    def _studies_with(self, numbers: Collection[str]) -> Collection[str]:
-        """The studies whose consent can depend on these Patient IDs, of any issuer."""
-        if not numbers:
-            return ()
-        ids = {PatientId(number, "") for number in numbers if number}
-        linked = (end for link in self._links.all() for end in (link.first, link.second))
-        return self._resolver.of(ids.union(end for end in linked if end.number in numbers)).studies
-
     async def problems(self) -> tuple[Problem, ...]:
-        if not self.is_required:
+        if not self.recorded.is_required:
             return ()
-        if not (count := await self._context.executor.read(lambda: len(self.lacking()))):
+        if not (count := await self._context.executor.read(lambda: len(self.recorded.lacking()))):
             return ()
         notice = Problem(
             Health.FINE,
@@ -242,7 +154,7 @@ class Consents(Component):
 
     async def _add(self, consents: Sequence[Consent]) -> None:
         numbers = {consent.patient.number for consent in consents}
-        studies = await self._context.executor.read(self._studies_with, numbers)
+        studies = await self._context.executor.read(self.recorded.studies_with, numbers)
         await self._tell_replication(studies)  # in case of a crash after the next line
         await trio.to_thread.run_sync(self._table.set_consents, consents)
         await self._tell_replication(studies)
@@ -250,13 +162,19 @@ class Consents(Component):
     async def all(self) -> list[Consent]:
         def read() -> list[Consent]:
             recorded = read_consents(self._table.select)
-            return [consent for consent in recorded if not self._has_ended_with_merge(consent)]
+            return [
+                consent for consent in recorded if not self.recorded.has_ended_with_merge(consent)
+            ]
 
         return await trio.to_thread.run_sync(read)
 
     async def if_required(self, patient: PatientId | None) -> ConsentView | None:
         """For the page: a patient's consent, if this clinic asks for one."""
-        return await self.view(patient) if patient and patient.number and self.is_required else None
+        return (
+            await self.view(patient)
+            if patient and patient.number and self.recorded.is_required
+            else None
+        )
 
     async def view(self, patient: PatientId) -> ConsentView:
         objections = await self._restrictions.covering(patient)
@@ -264,7 +182,7 @@ class Consents(Component):
         def read() -> ConsentView:
             full = self._resolver.with_issuer(patient, self._context.node)
             studies = self._resolver.of([full]).by_present_id
-            lacking = self.lacking()
+            lacking = self.recorded.lacking()
             others = self._resolver.owned([patient.number])
             namesakes = {
                 study.patient
@@ -273,37 +191,21 @@ class Consents(Component):
             }
             return ConsentView(
                 patient,
-                None if objections else self.of(patient),
-                self.is_required,
+                None if objections else self.recorded.of(patient),
+                self.recorded.is_required,
                 any(not objection.is_withdrawal for objection in objections),
                 self._context.archive.patient_names(studies),
                 sum(uid not in lacking for uid in studies),
-                tuple(sorted(str(namesake) for namesake in namesakes if not self.of(namesake))),
+                tuple(
+                    sorted(
+                        str(namesake) for namesake in namesakes if not self.recorded.of(namesake)
+                    )
+                ),
             )
 
         return await self._context.executor.read(read)
 
     # ------------------------------------------------------------ the setting
-
-    @property
-    def _is_set(self) -> bool:
-        return self._context.config.config.readers_consent == "opt-in"
-
-    def _open_notes(self) -> list[SignedNote]:
-        notes = self._store.table.notes
-        is_ours = self._resolver.is_this_clinic
-        return [
-            signed
-            for signed in notes.all(Act.OPT_IN)
-            if is_ours(signed.note.by)
-            and not any(is_ours(end.note.by) for end in notes.about(signed.digest, Act.END))
-        ]
-
-    def _unknown_notes(self) -> set[str]:
-        """The notes that show the setting to be older than this clinic's choice of opt-in."""
-        return {signed.digest.hex() for signed in self._open_notes()} - self._table.fact(
-            KNOWN_NOTES
-        )
 
     async def _apply_new(self) -> None:
         with logged("consents_not_updated"):
@@ -315,16 +217,18 @@ class Consents(Component):
         table = self._table
         run = trio.to_thread.run_sync
         async with self._reconciling:
-            if self._is_set and not self._open_notes():
+            if self.recorded.is_set and not self.recorded.open_notes():
                 await self._store.write(Act.OPT_IN, Digest(context.node))
                 self._exchange.contact()
-            if unknown := self._unknown_notes():
-                if not self._is_set:
+            if unknown := self.recorded.unknown_notes():
+                if not self.recorded.is_set:
                     await run(change_settings, context.home.config, {"readers.consent": "opt-in"})
                     context.config.reload()
                     log.warning("opt_in_restored")
                 await run(table.set_fact, KNOWN_NOTES, table.fact(KNOWN_NOTES) | unknown)
-            for signed in () if (is_required := self.is_required) else self._open_notes():
+            for signed in (
+                () if (is_required := self.recorded.is_required) else self.recorded.open_notes()
+            ):
                 await self._store.write(Act.END, signed.digest)
                 self._exchange.contact()
             if is_required != bool(table.fact(OPT_IN)):  # even after the loss of the table
@@ -332,15 +236,11 @@ class Consents(Component):
                 await context.executor.write(context.archive.note_changed, uids)
                 await run(table.set_fact, OPT_IN, ["on"] if is_required else [])
             if is_required and (links := self._links.all()) is not self._told_links:
-                numbers = _numbers(set(links) ^ set(self._told_links or ()))
-                studies = await context.executor.read(self._studies_with, numbers)
+                numbers = numbers_in(set(links) ^ set(self._told_links or ()))
+                studies = await context.executor.read(self.recorded.studies_with, numbers)
                 await self._tell_replication(studies)
                 self._told_links = links
 
     async def _tell_replication(self, study_uids: Collection[str]) -> None:
-        if study_uids and self.is_required:
+        if study_uids and self.recorded.is_required:
             await self._context.executor.write(self._context.archive.note_changed, study_uids)
-
-
-def _numbers(links: Iterable[PatientLink]) -> set[str]:
-    return {end.number for link in links for end in (link.first, link.second)}

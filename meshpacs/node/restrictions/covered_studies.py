@@ -74,6 +74,10 @@ class CoveredStudies(Component):
             [],
         )
 
+    async def coverage(self) -> Coverage:
+        """Like `read`, and without a thread while nothing is covered."""
+        return Coverage() if self.is_empty else await self._context.executor.read(self.read)
+
     def read(self) -> Coverage:
         """The present coverage. For worker threads."""
         with self._lock:

@@ -4,9 +4,7 @@ When an `opt-in` note arrives, all of its signer's studies here are withheld, un
 that they have a consent. A note for each study would exceed the limit of notes. A study that
 arrives later has passed the owner's gate, so it is shown while the owner is asked about it. The
 same holds after a change, which may have made it another patient's.
-
-The owner answers about the UIDs that a member names; a study without consent looks like an unknown
-one. Only partners also get the studies with a consent that have changed since their last request.
+`consent_answers.py` has the owner's side.
 """
 
 from collections.abc import Collection
@@ -17,9 +15,8 @@ from typing import NamedTuple
 
 import trio
 
-from meshpacs.archive.index.reader import ChangedStudy, ChangePosition
+from meshpacs.archive.index.reader import ChangePosition
 from meshpacs.common.any_of import AnyOf
-from meshpacs.common.errors import PeerFault, Unavailable
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.members import EARLIER_COPIES_RELEASE, is_outdated
 from meshpacs.common.structs import Component
@@ -31,7 +28,6 @@ from meshpacs.mesh.transport.stalls import unless_stalled
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.node.core.study_changes import Changed, StudyChanges
-from meshpacs.node.outgoing.gate import Gate, LinkVisitor, OtherMember
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ATTACHED_MODALITIES
 from meshpacs.node.restrictions.confined import ConfinedStudies
@@ -91,14 +87,13 @@ class _OptIn(NamedTuple):
 
 
 class EarlierCopies(Component):
-    """Both sides: this node may have opt-in, and copies of other clinics that have it."""
+    """The holder's side: the copies here of clinics that have opt-in."""
 
     _context: NodeContext
     _table: DecisionTable
     _exchange: NoteExchange
     _ownership: Ownership
     _confined: ConfinedStudies
-    _gate: Gate
 
     def __post_init__(self) -> None:
         self._lock = trio.Lock()
@@ -107,9 +102,10 @@ class EarlierCopies(Component):
         self._asked_s: dict[_OptIn, float] = {}
         """When the owner was last asked for new consents, or has failed to answer."""
         self._silent: set[_OptIn] = set()
-        self._exchange.on_new({Act.OPT_IN, Act.END}, self._apply_new)
-        self._context.requests.serve(AskConsents, self._answer)
         self.worker = Worker("earlier_copies", self._keep_up, POLL_S)
+
+    def follow_notes(self) -> None:
+        self._exchange.on_new({Act.OPT_IN, Act.END}, self._apply_new)
 
     # ------------------------------------------------------------ which copies are withheld
 
@@ -163,7 +159,7 @@ class EarlierCopies(Component):
             lambda uid: uid in kept and self._context.node not in self._ownership.known_owners(uid),
         )
 
-    # ------------------------------------------------------------ as a holder
+    # ------------------------------------------------------------ asking the owners
 
     async def apply_notes(self) -> None:
         """Withhold the studies of owners that have chosen opt-in, and forget ended notes."""
@@ -300,39 +296,3 @@ class EarlierCopies(Component):
             if opt_in in self._applied() and await trio.to_thread.run_sync(keep):
                 self._context.revision.advance()
         return answer.more
-
-    # ------------------------------------------------------------ as the owner
-
-    async def _answer(self, peer: NodeId, asked: AskConsents) -> ConsentStates:
-        context = self._context
-        archive = context.archive
-        if len(asked.studies) > AT_ONCE:
-            raise PeerFault("It asks about too many consents.")
-        if peer not in context.other_archives():
-            return ConsentStates((), ())
-        await self._exchange.catch_up_for_members()
-        self._gate.check_current(OtherMember(peer))
-        if self._exchange.store.table.notes.get(asked.note) is None:  # as after a snapshot
-            raise Unavailable("This node still lacks its own note about opt-in.")
-        withheld = await self._gate.withheld(LinkVisitor())
-        after = None if peer in context.strangers() else asked.after
-
-        def is_ours(uid: str) -> bool:
-            return any(map(self._ownership.is_ours, self._ownership.known_origins(uid)))
-
-        def read() -> ConsentStates:
-            position, changes = after, tuple[ChangedStudy, ...]()
-            if after is not None:
-                # A position in the future is from before a restore.
-                position = after if after[0] <= archive.transactions[0] else START
-                changes = archive.changed_studies(position, AT_ONCE)
-            own = set(filter(is_ours, (*asked.studies, *(new.study_uid for new in changes))))
-            deleted = archive.absent_studies(sorted(own))
-            return ConsentStates(
-                consented=tuple(uid for uid in sorted(own - set(deleted)) if uid not in withheld),
-                deleted=deleted,
-                position=changes[-1].position if changes else position,
-                more=len(changes) == AT_ONCE,
-            )
-
-        return await context.executor.read(read)

@@ -7,7 +7,6 @@ does not pass the studies on, and removes them after a day.
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from math import inf
 
 import trio
 
@@ -33,6 +32,7 @@ from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.outgoing.gate import Gate, OtherMember
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.readers.granting import Granting
 from meshpacs.node.restrictions.emergency_file import BorrowedStudy, OpenedPatient, OpenEmergencies
 from meshpacs.node.restrictions.emergency_queries import (
     candidates_of,
@@ -42,6 +42,7 @@ from meshpacs.node.restrictions.emergency_queries import (
     requested_study,
     requests_for,
 )
+from meshpacs.node.restrictions.emergency_state import EmergencyState
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.search.finder import Finder
@@ -86,12 +87,14 @@ class EmergencyView(Frozen):
 
 class Emergencies(Component):
     _context: NodeContext
+    _state: EmergencyState
     _restrictions: Restrictions
     _recipients: Recipients
     _store: NoteStore
     _erasures: Erasures
     _audit: AuditLog
     _access: ReadAccess
+    _granting: Granting
     _gate: Gate
     _finder: Finder
     _ask_stranger: Callable[[Sequence[DeclareEmergency], Link], Awaitable[list[EmergencyAccess]]]
@@ -100,13 +103,8 @@ class Emergencies(Component):
     def __post_init__(self) -> None:
         self._context.requests.serve(DeclareEmergency, self.answer)
         self.worker = Worker("emergency_access", self._remove_borrowed, POLL_S)
-        self._sought_until_s = -inf
 
     # ------------------------------------------------------------ this clinic has an emergency
-
-    def is_under_way(self) -> bool:
-        """Whether this clinic has emergency access, or has just asked for it."""
-        return bool(self._restrictions.borrowed()) or trio.current_time() < self._sought_until_s
 
     async def declare(self, queries: Sequence[Query], reason: str) -> EmergencyView:
         """Ask all members to open the restricted studies of a patient.
@@ -137,7 +135,7 @@ class Emergencies(Component):
                 "Give the whole family name and given name, or an exact Patient ID, accession "
                 "number or Study Instance UID.",
             )
-        self._sought_until_s = trio.current_time() + SOUGHT_S
+        self._state.sought_until_s = trio.current_time() + SOUGHT_S
         for query in requests:
             await self._grant(self._context.node, query, user, reason)
         messages = [DeclareEmergency(query, reason, user) for query in requests]
@@ -158,7 +156,7 @@ class Emergencies(Component):
         studies = {uid: None for answer in answers for uid in answer.studies}
         until_s = self._store.now_s + OPEN_S
         if studies:
-            await self._restrictions.change(lambda now: _borrow(now, studies, until_s))
+            await self._state.change(lambda now: _borrow(now, studies, until_s))
             await self._erasures.erased_copies.apply()  # a copy that was hidden here is shown again
         await self._audit_request(requests, studies, reason)
         silent = (node for node in nodes if isinstance(found[node], NoAnswer))
@@ -193,10 +191,10 @@ class Emergencies(Component):
     async def _grant(self, node: NodeId, request: Query, user: str, reason: str) -> None:
         """Let a clinic that may not browse read the patient or the study of its request."""
         uid = requested_study(request)
-        await self._access.open_in_emergency(node, named_in(request), uid, user, reason)
+        await self._granting.open_in_emergency(node, named_in(request), uid, user, reason)
 
     async def _remove_borrowed(self) -> None:
-        borrowed = self._restrictions.borrowed()
+        borrowed = self._state.borrowed()
         now_s = self._store.now_s
         ended = [loan for loan in borrowed if self._is_lifted(loan.study_uid)]
         over = [loan.study_uid for loan in borrowed if loan.until_s <= now_s and loan not in ended]
@@ -209,7 +207,7 @@ class Emergencies(Component):
             removed = {*gone, *(uid for uid in over if not self._erasures.is_restricted(uid))}
             ended += [loan for loan in borrowed if loan.study_uid in removed]
         if ended:
-            await self._restrictions.change(
+            await self._state.change(
                 lambda now: replace(
                     now, borrowed=tuple(loan for loan in now.borrowed if loan not in ended)
                 )
@@ -258,7 +256,7 @@ class Emergencies(Component):
         user = message.user.strip()[:64] or clinic
         until_s = self._store.now_s + OPEN_S
         opened = tuple(OpenedPatient(patient, node, user, until_s) for patient in patients)
-        await self._restrictions.change(lambda now: _open(now, opened, self._store.now_s))
+        await self._state.change(lambda now: _open(now, opened, self._store.now_s))
         studies = tuple(uid for uid in restricted if restricted[uid] in patients)
         unreadable = await self._access.unreadable(node, studies, also_absent=True)
         studies = tuple(uid for uid in studies if uid not in unreadable)
@@ -283,7 +281,7 @@ class Emergencies(Component):
         names = self._context.names()
         now_s = self._store.now_s
         until: dict[tuple[str, str], int] = {}
-        for opening in self._restrictions.opened():
+        for opening in self._state.opened():
             if now_s < opening.until_s:
                 who = opening.user, names.get(NodeId(opening.node), short(NodeId(opening.node)))
                 until[who] = max(until.get(who, 0), opening.until_s)

@@ -64,6 +64,7 @@ class Objections(Component):
     _context: NodeContext
     _table: DecisionTable
     resolver: PatientStudies
+    _studies: CoveredStudies
     _exchange: NoteExchange
     _audit: AuditLog
     _ownership: Ownership
@@ -73,9 +74,6 @@ class Objections(Component):
         context = self._context
         act = self.STUDY_ACT
         self._store = store = self._exchange.store
-        self._studies = CoveredStudies(
-            context, self._table, store, self._ownership, self.resolver, self.PURPOSE, act
-        )
         self._patient_notes = PatientNotes(context, store, self.PATIENT_ACT)
         self._exchange.on_new({self.PATIENT_ACT, act, Act.END, Act.ACCEPT}, self._apply_new)
         self._searched = f"searched for {self.PURPOSE}"
@@ -109,9 +107,7 @@ class Objections(Component):
         return self.read().studies
 
     async def coverage(self) -> Coverage:
-        if self._studies.is_empty:
-            return Coverage()
-        return await self._context.executor.read(self._studies.read)
+        return await self._studies.coverage()
 
     async def covering(self, patient_id: PatientId) -> list[Objection]:
         """The objections that cover a Patient ID, which is this clinic's if it has no issuer."""

@@ -3,7 +3,7 @@
 Every feature asks this module or the gate, and none combines decisions by itself.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from enum import StrEnum
 
 from meshpacs.common.any_of import AnyOf
@@ -18,11 +18,18 @@ from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.patients.views import NotAsked, Unsought
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.restrictions.confined import ConfinedStudies
-from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.earlier_copies import EarlierCopies
-from meshpacs.node.restrictions.opt_outs import OptOuts
-from meshpacs.node.restrictions.patient_studies import Coverage, OwnStudiesWhere, StudiesWhere
-from meshpacs.node.restrictions.restrictions import Restrictions
+from meshpacs.node.restrictions.emergency_state import EmergencyState
+from meshpacs.node.restrictions.opted_out_studies import OptedOutStudies
+from meshpacs.node.restrictions.patient_studies import (
+    Coverage,
+    OwnStudiesWhere,
+    PatientStudies,
+    StudiesWhere,
+)
+from meshpacs.node.restrictions.recorded_consents import RecordedConsents
+from meshpacs.node.signed_notes.store import NoteStore
 
 
 class No(StrEnum):
@@ -59,9 +66,12 @@ class Recipients(Component):
     """Applies the owners' decisions to recipients. Synchronous methods are for worker threads."""
 
     _context: NodeContext
-    _restrictions: Restrictions
-    _opt_outs: OptOuts
-    _consents: Consents
+    _notes: NoteStore
+    _resolver: PatientStudies
+    _restricted: CoveredStudies
+    _emergencies: EmergencyState
+    _opted_out: OptedOutStudies
+    _consents: RecordedConsents
     _unreleased: Collection[str]
     _confined: ConfinedStudies
     _earlier_copies: EarlierCopies
@@ -70,7 +80,7 @@ class Recipients(Component):
     def _studies(self, no: No, care: Coverage, to: Recipient | None = None) -> Collection[str]:
         match no:
             case No.OPTED_OUT:
-                return self._opt_outs.of_any_owner()
+                return self._opted_out.of_any_owner()
             case No.RETURNED:
                 return self._context.archive.returned()
             case No.UNRELEASED:
@@ -83,12 +93,10 @@ class Recipients(Component):
             case No.CONFINED:
                 return self._confined.kept_from(to.node if isinstance(to, OtherMember) else None)
             case No.RESTRICTED_ELSEWHERE:
-                return care.unclaimed.union(
-                    loan.study_uid for loan in self._restrictions.borrowed()
-                )
+                return care.unclaimed.union(loan.study_uid for loan in self._emergencies.borrowed())
             case No.RESTRICTED:
                 node = to.node if isinstance(to, OtherMember) and not to.prefetch else None
-                if opened := self._restrictions.opened_to(node):
+                if opened := self._emergencies.opened_to(node):
                     return {uid for uid, patient in care.studies.items() if patient not in opened}
                 return care.studies
 
@@ -105,7 +113,7 @@ class Recipients(Component):
 
     def studies(self, *reasons: No) -> Collection[str]:
         """The studies to which one of these reasons applies."""
-        care = self._restrictions.read()
+        care = self._restricted.read()
         return AnyOf(*filter(None, (self._studies(no, care) for no in reasons)))
 
     async def withheld(self, to: Recipient) -> Collection[str]:
@@ -115,18 +123,19 @@ class Recipients(Component):
         reasons = BINDING[type(to)]
         if No.OPTED_OUT in reasons:
             return await self._context.executor.read(self.studies, *reasons)
-        care = await self._restrictions.coverage()  # mostly without a thread
+        care = await self._restricted.coverage()  # mostly without a thread
         return AnyOf(*filter(None, (self._studies(no, care, to) for no in reasons)))
 
-    async def secret_studies(self, is_erased: Callable[[str], bool]) -> Collection[str]:
+    async def secret_studies(self) -> Collection[str]:
         """The studies whose positions in a list must not leave this clinic.
 
         Beside the withheld ones, these are other clinics' studies of restricted patients, and those
         that an owner has erased or restricted while the list was open.
         """
         withheld = await self.withheld(gate.LinkVisitor())
-        care = await self._restrictions.coverage()
-        return AnyOf(withheld, care.foreign, StudiesWhere(self._context.archive, is_erased))
+        care = await self._restricted.coverage()
+        erased = StudiesWhere(self._context.archive, self._notes.is_erased)
+        return AnyOf(withheld, care.foreign, erased)
 
     def why(self, to: Recipient, study_uid: str) -> No | None:
         """The first reason to withhold a study, for a message to this clinic's users."""
@@ -152,7 +161,9 @@ class Recipients(Component):
         """The studies that emergency access can open, with their restricted patients."""
         closed = self.studies(No.RETURNED, No.UNRELEASED, No.NO_CONSENT, No.CONFINED)
         return {
-            u: patients for u, patients in self._restrictions.studies().items() if u not in closed
+            u: patients
+            for u, patients in self._restricted.read().studies.items()
+            if u not in closed
         }
 
     def check_deidentified_export(self, study_uids: Iterable[str]) -> None:
@@ -179,7 +190,7 @@ class Recipients(Component):
             return None
         if bool(lacking) and await context.executor.read(lacking.__contains__, study_uid):
             return NotAsked(Unsought.NO_CONSENT, others)
-        care = await self._restrictions.coverage()
+        care = await self._restricted.coverage()
         if study_uid in care.studies or study_uid in care.foreign:
             return NotAsked(Unsought.RESTRICTED, others)
         is_asked = self._grants.of_questions(context.node, study_uid)
@@ -187,7 +198,7 @@ class Recipients(Component):
 
     async def restricted_patients(self, patient_ids: Collection[PatientId]) -> set[PatientId]:
         """The given Patient IDs that may be restricted."""
-        ids = (await self._restrictions.coverage()).ids
+        ids = (await self._restricted.coverage()).ids
         no_clinics = self._no_clinics(patient_ids)
         return {
             patient
@@ -205,7 +216,7 @@ class Recipients(Component):
         found = await self.restricted_patients(patient_ids)
         no_clinics = self._no_clinics(patient_ids)
         if self._consents.is_required:
-            is_own = self._restrictions.resolver.is_issued_here
+            is_own = self._resolver.is_issued_here
             own = (
                 patient
                 for patient in patient_ids

@@ -4,7 +4,7 @@ The table of restricted patients decides what other members see of this archive.
 the studies are derived from it, and make other members hide and remove their copies.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 
 import trio
 
@@ -20,12 +20,6 @@ from meshpacs.node.audit.messages import RESTRICTED_HERE, RESTRICTION_LIFTED, Ev
 from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
 from meshpacs.node.patients.patients import may_be, parse_patient_id
-from meshpacs.node.restrictions.emergency_file import (
-    BorrowedStudy,
-    EmergencyFile,
-    OpenedPatient,
-    OpenEmergencies,
-)
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.node.restrictions.patient_studies import Coverage
 from meshpacs.node.restrictions.reports import RestrictionReports
@@ -52,14 +46,12 @@ class Restrictions(Objections):
 
     _erasures: Erasures
     _gate: Gate
-    _emergencies: EmergencyFile
 
     def __post_init__(self) -> None:
         super().__post_init__()
         self._reports = RestrictionReports(
             self._context, self._store, self._ownership, self._erasures
         )
-        self._changing = trio.Lock()
 
     async def check_stays(self, patient: PatientId, new_id: PatientId) -> None:
         """Check that a restricted patient's new Patient ID is restricted, too.
@@ -196,24 +188,6 @@ class Restrictions(Objections):
             for _, patient in coverage.ids.get(number, ()):
                 unheard.setdefault(patient, set()).update(nodes.intersection(members))
         return await self._reports.views(list(entries), coverage, unheard)
-
-    def opened_to(self, node: NodeId | None) -> set[PatientId]:
-        """The patients to whom a member has emergency access now."""
-        opened = (opening for opening in self.opened() if opening.node == node)
-        return {opening.patient for opening in opened if self._store.now_s < opening.until_s}
-
-    def opened(self) -> tuple[OpenedPatient, ...]:
-        """The patients that are open to other clinics by emergency access."""
-        return self._emergencies.now.opened
-
-    def borrowed(self) -> tuple[BorrowedStudy, ...]:
-        """The studies of other clinics that are open to this one by emergency access."""
-        return self._emergencies.now.borrowed
-
-    async def change(self, change: Callable[[OpenEmergencies], OpenEmergencies]) -> None:
-        """Change the current emergency access durably."""
-        async with self._changing:
-            await trio.to_thread.run_sync(self._emergencies.write, change(self._emergencies.now))
 
     async def problems(self) -> tuple[Problem, ...]:
         """The notices about restricted patients."""

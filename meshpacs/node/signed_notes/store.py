@@ -129,6 +129,10 @@ class NoteStore(SqliteStore):
         """The digest by which notes refer to a study."""
         return study_notes.study_digest(self._key, study_uid)
 
+    def is_erased(self, study_uid: str) -> bool:
+        """Whether a study was erased or restricted, even in part. It may have been stored again."""
+        return bool(self.table.notes.erasures(self.digest(study_uid)))
+
     async def name_study(self, *study_uids: str) -> None:
         """Store the UIDs behind the digests of studies, so that notes can be shown to users."""
         await self.call(self.table.name_studies, {self.digest(uid): uid for uid in study_uids})

@@ -326,7 +326,7 @@ class OldHomeImport(Component):
         notes = self._store.table.notes
         noted = (signed for signed in notes.all(Act.OPT_IN) if self._is_old(home, signed.note.by))
         was_required |= not all(map(notes.ends, noted))
-        if was_required and not (is_same and self._consents.is_required):
+        if was_required and not (is_same and self._consents.recorded.is_required):
             self._needing_consent.add(home)
 
     def _open_notes(self, study_uid: str, act: Act) -> list[SignedNote]:

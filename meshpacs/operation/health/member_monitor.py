@@ -13,7 +13,7 @@ from math import inf
 
 import trio
 
-from meshpacs.archive.disk_monitor import DiskMonitor, DiskState
+from meshpacs.archive.disk_monitor import DiskState, LastCheck
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros, NodeId, short
 from meshpacs.common.limits import HANDSHAKE_TIMEOUT_S, MAX_MONITORED_MEMBERS
 from meshpacs.common.logger import log
@@ -123,7 +123,7 @@ class MemberMonitor(Component):
     """Collects the input of `verdicts.judge`."""
 
     _context: NodeContext
-    _disk: DiskMonitor
+    _disk: LastCheck
     _connector: Connector
     _dialer: Dialer
 

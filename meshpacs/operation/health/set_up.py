@@ -28,15 +28,16 @@ def set_up(node: NodeService) -> tuple[
     """`daemon.py` starts the workers that only a node with a process of its own has."""
     context = node.context
     network = node.network
-    monitor = MemberMonitor(context, node.disk_monitor, network.connector, network.dialer)
-    node.absences.is_clock_wrong = monitor.is_own_clock_wrong
+    monitor = MemberMonitor(context, node.disk_monitor.last, network.connector, network.dialer)
+    # Set late: the core asks, but only the monitor, a layer above it, compares the clocks.
+    node.attendances.is_clock_wrong = monitor.is_own_clock_wrong
     prober = PathProber(context, network.dialer)
     paths = PathMonitor(context, monitor, prober)
     node.on_failed_transfer.append(paths.note_failed_transfer)
     pinger = Pinger(context, node.membership, monitor, paths, prober, network.punches)
     status = StatusReporter(
         context, node.membership, node.disk_monitor, node.relays, node.commitments, monitor, paths,
-        node.copies.absent_hours,
+        node.attendances.absent_hours,
     )  # fmt: skip
     health = HealthReporter(context, status, node.copies, node.erasures)
     sharing = HealthSharing(context, health, monitor)

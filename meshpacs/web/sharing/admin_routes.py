@@ -129,7 +129,7 @@ class ShareRequests:
 
     async def _state(self, share: Share) -> ShareState:
         state = await present_state(self._node, self._shares, share)
-        if state is ShareState.OPEN and self._node.restored_home.is_waiting():
+        if state is ShareState.OPEN and self._node.awaited_notes.is_waiting():
             return ShareState.WAITING
         return state
 

@@ -8,7 +8,7 @@ import pytest
 
 from meshpacs.archive.archive import Archive
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.corrections.key_requests import KeyRequests
+from meshpacs.node.corrections.key_answers import KeyAnswers
 from meshpacs.node.hiding import name_exchange
 from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.readers.access import ReadAccess
@@ -20,6 +20,7 @@ from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.earlier_copies import EarlierCopies
 from meshpacs.node.restrictions.opt_outs import OptOuts
+from meshpacs.node.restrictions.opted_out_studies import OptedOutStudies
 from meshpacs.node.restrictions.patient_studies import PatientStudies
 from meshpacs.operation.backup.old_home_import import OldHomeImport
 from tests.campaigns.lifecycle.histories import Runner
@@ -102,7 +103,7 @@ def test_the_rules_hold_if_corrections_need_keys(tmp_path: Path, seed: int) -> N
     [
         ((Archive, "set_locked", lambda *_, **__: False), Rule.STAYS_DECIDED),
         ((ReadAccess, "locked", frozenset()), Rule.RIGHT_PATIENT),
-        ((KeyRequests, "_may_read", AsyncMock(return_value=False)), Rule.UNLOCKED),
+        ((KeyAnswers, "_may_read", AsyncMock(return_value=False)), Rule.UNLOCKED),
     ],
     ids=["no lock", "no effect", "no key"],
 )
@@ -200,7 +201,7 @@ REVERTED = {
     "an opt-out survives joining again": (OldHomeImport, "_adopt", _adopt_only_restrictions),
     "an opt-out survives retiring": (CoveredStudies, "is_open", _ends_with_its_signer),
     "an opt-out survives a new issuer": (PatientStudies, "spellings", lambda _, each: [each]),
-    "an opt-out binds a holder": (OptOuts, "of_any_owner", OptOuts.studies),
+    "an opt-out binds a holder": (OptedOutStudies, "of_any_owner", lambda own: own.read().studies),
 }
 
 

@@ -242,7 +242,7 @@ class World:
             if self.seen[clinic].is_just_restored:
                 self.seen[clinic].is_just_restored = False
                 await self.check_forgotten(clinic)
-            if clinic.service.restored_home.is_waiting():  # nobody waits for absent clinics
+            if clinic.service.awaited_notes.is_waiting():  # nobody waits for absent clinics
                 await clinic.api("/v1/health/acknowledge", {})
                 await self.simulation.jump(*RECONNECT_S, *SETTLE_S)
             await self._accept_returned(clinic)
@@ -285,7 +285,7 @@ class World:
         witnesses = {*members}
         if len(self.connected(clinic)) > 1:
             off = members.difference(self.running)
-            witnesses -= {e for e in off if clinic.service.absences.is_stop_believed(e.node)}
+            witnesses -= {e for e in off if clinic.service.attendances.is_stop_believed(e.node)}
         for receipt in model.receipts:
             image = receipt.image
             for decision in seen.forgotten & {*receipt.erasures, *receipt.restrictions}:

@@ -68,7 +68,7 @@ async def test_each_kind_of_decision_holds_after_an_import_elsewhere(mesh, tmp_p
         assert await import_export(sued, out, issuer) == []
         assert await withheld(sued, LinkVisitor()) == [1, 2, 5, 7]
         assert await withheld(sued, CollectionReader()) == [1, 2, 3, 5, 7]
-        assert new.consents.of(PatientId("P4", issuer)).date == "2020-01-31"
+        assert new.consents.recorded.of(PatientId("P4", issuer)).date == "2020-01-31"
         assert [(e.study_uid, e.reason) for e in await new.holds.holds()] == [
             ("1.2.3.6", "case 1,-2")
         ]
@@ -125,7 +125,7 @@ async def test_no_decision_reaches_another_person_with_the_same_patient_id(mesh,
     assert await import_export(sued, out, "OLD") == []
     assert await withheld(sued, LinkVisitor()) == [1, 2, 5]
     assert {*new.restrictions.studies(), *new.opt_outs.studies()} == {"1.2.3.1", "1.2.3.2"}
-    assert {f"1.2.3.{10 + n}" for n in range(1, 6)} <= {*new.consents.lacking()}
+    assert {f"1.2.3.{10 + n}" for n in range(1, 6)} <= {*new.consents.recorded.lacking()}
 
 
 @pytest.mark.expensive

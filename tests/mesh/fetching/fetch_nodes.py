@@ -77,12 +77,13 @@ def _is_current(_to):
 def member_sources(archive: Archive, manifests: ManifestStore) -> MemberSources:
     """What members read of an archive without restrictions, notes or audit log."""
     audit = SimpleNamespace(note=lambda *_, **__: None)
-    gate = Gate(ArchiveExecutor(archive), None, audit, dict, access=None, activity=None)
-    gate.rules = ()
-    gate.check_current = _is_current
-    sources = MemberSources(gate, archive, manifests, trio.lowlevel.checkpoint, keeps_damaged=True)
-    sources.may_copy = _is_offered
-    return sources
+    gate = Gate(
+        ArchiveExecutor(archive), None, audit, dict, access=None, activity=None, rules=(),
+        check_current=_is_current, wait_for_key=None, ask_for_consent=None,
+    )  # fmt: skip
+    return MemberSources(
+        gate, archive, manifests, trio.lowlevel.checkpoint, _is_offered, keeps_damaged=True
+    )
 
 
 async def _is_offered(member, study_uid):

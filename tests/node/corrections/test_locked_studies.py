@@ -20,7 +20,7 @@ from meshpacs.mesh.protocol.messages import ConfirmCopies, WantKeys
 from meshpacs.mesh.signed_notes.study_notes import Act, needs_study_key
 from meshpacs.node import network
 from meshpacs.node.core.init_join import replace_keys
-from meshpacs.node.corrections import locked_studies
+from meshpacs.node.corrections import locked_studies, unused_keys
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.membership import membership
 from meshpacs.node.outgoing import gate
@@ -131,7 +131,7 @@ async def test_a_third_practice_opens_no_note_and_gets_no_key(tmp_path):
         await correct(west)
         await west.service.opt_outs.add([PatientId("Quirling-8", "")])
         await shows(nord, *OTTO)
-        answer = west.service._key_requests._answer
+        answer = west.service.key_answers._answer
         guess = WantKeys(STUDY, ((west.context.archive.study_entries(STUDY)[0].sop_uid, b"x"),))
         assert not (await answer(sued.context.node, guess)).keys
         assert (await answer(nord.context.node, WantKeys(STUDY))).keys
@@ -231,7 +231,7 @@ async def test_a_locked_reader_asks_a_member_that_returns(tmp_path):
         await nord.start()
         await until(lambda: notes(nord))
         await west.stop()
-        nord.service._key_requests._is_entitled = never
+        nord.service.key_answers._is_entitled = never
         await sued.start()
         await until(lambda: is_locked(sued))
         await trio.sleep(110)  # the next round is five minutes away
@@ -316,7 +316,7 @@ async def test_a_locked_study_keeps_its_restriction(tmp_path):
         await until(lambda: notes(sued, Act.RESTRICT))
         gone = west.context.node
         await west.stop()
-        sued.service._key_requests._is_entitled = never
+        sued.service.key_answers._is_entitled = never
         await nord.start()
         await nord.service.membership.revoke(gone.hex())
         await hand_over(nord, gone, nord)
@@ -336,7 +336,7 @@ async def test_a_correction_whose_key_is_gone_can_be_withdrawn_and_made_again(tm
         with pytest.raises(LocalFault, match="West has corrected"):
             await withdraw(STUDY, confirmed=True)
         gone = await revoke(nord, west)
-        nord.service._key_requests._is_entitled = never
+        nord.service.key_answers._is_entitled = never
         await hand_over(nord, gone, sued)
         await trio.sleep(30)
         (problem,) = sued.service.locked_studies.problems()
@@ -380,7 +380,7 @@ async def test_an_import_of_an_old_home_takes_its_keys_along(tmp_path):
         await correct(west)
         await shows(nord, *OTTO)
         await revoke(nord, west)
-        nord.service._key_requests._is_entitled = never
+        nord.service.key_answers._is_entitled = never
         again = await mesh.member("Again", nord, **NO_SPACE, issuer="WEST")
         with with_threads():
             async with again.service.import_paths([west.home.archive / "blobs"]) as importing:
@@ -389,17 +389,17 @@ async def test_an_import_of_an_old_home_takes_its_keys_along(tmp_path):
 
 
 async def test_a_key_is_deleted_after_its_study(tmp_path, monkeypatch):
-    monkeypatch.setattr(locked_studies, "KEPT_S", -1)
+    monkeypatch.setattr(unused_keys, "KEPT_S", -1)
     async with three_practices(tmp_path) as (_, west, nord, sued):
         await correct(west)
         await until(lambda: notes(sued))
         await shows(nord, *OTTO)
         await read_as(sued, *OTTO)
         (key,) = store(sued).correction_keys(STUDY)
-        await sued.service.locked_studies._tidy_up()
+        await unused_keys.forget_unused_keys(sued.context, store(sued), sued.service.fetcher)
         assert store(sued).correction_keys(STUDY) == [key]
         await sued.service.deletion.delete(STUDY, confirmed=True)
-        await sued.service.locked_studies._tidy_up()
+        await unused_keys.forget_unused_keys(sued.context, store(sued), sued.service.fetcher)
         assert opened(sued) == [None]
         assert not any(key in f.read_bytes() for f in sued.home.folder.glob("notes.sqlite*"))
 

@@ -61,7 +61,7 @@ async def consented(mesh):
 
     async def stands():
         await service.consents.catch_up()
-        return STUDY not in service.consents.lacking()
+        return STUDY not in service.consents.recorded.lacking()
 
     return stands
 

@@ -6,7 +6,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.messages import DeclareEmergency, EmergencyAccess
 from meshpacs.node.hiding import introductions
-from meshpacs.node.readers import access
+from meshpacs.node.readers import granting
 from meshpacs.node.restrictions.emergencies import Emergencies
 from meshpacs.query.parser import parse_query
 from tests.node.hiding.test_hiding import is_granted, settle
@@ -103,7 +103,7 @@ async def test_the_search_before_the_emergency_does_not_hide_the_opened_study(cl
 
 async def test_an_emergency_has_its_own_limit_and_a_refusal_is_reported(clinics, monkeypatch):
     north, south, _ = clinics
-    monkeypatch.setattr(access, "EMERGENCY_STUDIES", 2)
+    monkeypatch.setattr(granting, "EMERGENCY_STUDIES", 2)
     await south.service.change_settings({"readers.names_per_day": 1})
     await listed(north, *OTTO)
     assert (await declare(north, *ANNA)).studies == 1

@@ -41,11 +41,14 @@ def patients(folder, *studies, issuer="NORD"):
         del local_only
         return QueryResult(studies, None, truncated=False, unresolved=0)
 
-    patients = Patients(
-        PatientLinks(folder / "patients.json"), search, lambda: issuer, unchanging, audit=Mock()
+    return Patients(
+        PatientLinks(folder / "patients.json"),
+        search,
+        lambda: issuer,
+        unchanging,
+        audit=Mock(),
+        not_asked_about=AsyncMock(return_value=None),
     )
-    patients.not_asked_about = AsyncMock(return_value=None)
-    return patients
 
 
 async def uids_with(found, match):
@@ -331,7 +334,12 @@ async def test_a_study_is_searched_once_for_many_requests_and_again_after_a_minu
         return QueryResult((study("1.1", issuer="NORD"),), None, truncated=False, unresolved=0)
 
     found = Patients(
-        PatientLinks(Path("no-links.json")), search, lambda: "NORD", unchanging, audit=Mock()
+        PatientLinks(Path("no-links.json")),
+        search,
+        lambda: "NORD",
+        unchanging,
+        audit=Mock(),
+        not_asked_about=AsyncMock(return_value=None),
     )
     async with trio.open_nursery() as nursery:
         for _ in range(20):
@@ -351,7 +359,12 @@ async def test_requests_that_wait_for_one_search_fail_with_it(autojump_clock):
         return QueryResult((), None, truncated=False, unresolved=0)
 
     found = Patients(
-        PatientLinks(Path("no-links.json")), search, lambda: "NORD", unchanging, audit=Mock()
+        PatientLinks(Path("no-links.json")),
+        search,
+        lambda: "NORD",
+        unchanging,
+        audit=Mock(),
+        not_asked_about=AsyncMock(return_value=None),
     )
 
     async def ask():

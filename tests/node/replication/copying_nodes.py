@@ -23,6 +23,9 @@ from meshpacs.node.core.seen_states import SeenStates
 from meshpacs.node.core.study_events import StudyEvents
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.replication.excluded_studies import ExcludedStudies
+from meshpacs.node.replication.offer_check import OfferCheck
+from meshpacs.node.replication.replication_state import ReplicationState
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.study_rules import StudyRules
 from tests.mesh.fetching.fetch_nodes import STUDY, FetchNode, FetchNodes
@@ -112,8 +115,8 @@ class CopyingNode(FetchNode):
         )
         self.context.requests.started.set()
         no_lists = SimpleNamespace(limits=lambda _: None)
-        access = ReadAccess(self.context, no_lists, None, self.rules.ownership, None)
-        access.without_consent = lambda _: ()
+        access = ReadAccess(self.context, no_lists, None, self.rules.ownership, lambda _: ())
+        state = ReplicationState()
         self.copying = Replicator(
             self.context,
             membership=self,
@@ -124,10 +127,12 @@ class CopyingNode(FetchNode):
             rules=self.rules,
             access=access,
             repair_links=self.bulk,
+            state=state,
             times=self.times,
         )
-        self.sources.may_copy = self.copying.offer_check.may_copy
-        self.sources.gate.rules = (self.copying.excluded.withheld,)
+        ownership = self.rules.ownership
+        self.sources.may_copy = OfferCheck(self.context, access, ownership, state).may_copy
+        self.sources.gate.rules = (ExcludedStudies(self.context, ownership, state).withheld,)
         self.scope, self.ended = trio.CancelScope(), trio.Event()
         with self.scope:
             async with trio.open_nursery() as self.nursery:

@@ -12,6 +12,7 @@ from meshpacs.mesh.protocol.messages import ConfirmCopies
 from meshpacs.mesh.replication.holder_sets import HolderSets
 from meshpacs.mesh.replication.presence import ALWAYS, Attendance
 from meshpacs.node.replication import absences
+from meshpacs.node.replication.attendances import Attendances
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.replication.statements import Statements, statement_of
 from meshpacs.query.parser import parse_query
@@ -306,7 +307,7 @@ async def test_the_forecast_ignores_the_hours_of_new_members(mesh, monkeypatch):
     await south.take_in(mesh.folder / "in", {"1": study(1)})
     await stop_cleanly(south, north, east)
     hours = {"North": ALWAYS >> 1, "East": 1, "South": 1}
-    monkeypatch.setattr(absences, "_attendance", lambda member, _: Attendance(hours[member.name]))
+    monkeypatch.setattr(Attendances, "of", lambda _, member: Attendance(hours[member.name]))
     assert list(north.service.absences.forecast()) == []
     monkeypatch.setattr(absences, "LEARNING_S", 0)
     assert "will be out of reach" in next(north.service.absences.forecast()).what

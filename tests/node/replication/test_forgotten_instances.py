@@ -56,7 +56,7 @@ async def diverged(mesh, forgotten, new, *, is_holder_off=False, **flags):
         await grow(north, mesh.folder, 20 + number)
     if not is_holder_off:
         await south.start()
-        await until(lambda: not north.service.restored_home.is_waiting())
+        await until(lambda: not north.service.awaited_notes.is_waiting())
     return north, south
 
 

@@ -16,8 +16,8 @@ from meshpacs.node.outgoing.gate import (
     LocalUser,
     OtherMember,
 )
-from meshpacs.node.restored import restored_home
-from meshpacs.node.restored.restored_home import AwaitsNotes
+from meshpacs.node.restored import awaited_notes
+from meshpacs.node.restored.awaited_notes import AwaitsNotes
 from meshpacs.node.signed_notes import exchange
 from meshpacs.query.query import Query, Status
 from tests.node.replication.copy_counts import COPYING
@@ -34,7 +34,7 @@ pytestmark = [pytest.mark.expensive, pytest.mark.usefixtures("own_backup_disk")]
 
 
 async def test_members_get_nothing_until_later_restrictions_are_back(tmp_path, monkeypatch):
-    monkeypatch.setattr(restored_home, "FIRST_ANSWER_S", 0)
+    monkeypatch.setattr(awaited_notes, "FIRST_ANSWER_S", 0)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
@@ -191,7 +191,7 @@ async def test_a_clean_stop_counts_only_after_a_member_has_answered_and_while_it
             return [e.absence.covered for e in (await north.find()).report.members if e.absence]
 
         await south.start()
-        await until(lambda: not restored.is_waiting())
+        await until(lambda: not north.service.awaited_notes.is_waiting())
         assert uid(1) in await north.service.gate.withheld(OtherMember(south.context.node))
         (notice,) = restored.problems()
         assert "known only to West" in notice.what
@@ -202,7 +202,7 @@ async def test_a_clean_stop_counts_only_after_a_member_has_answered_and_while_it
         true_time = north.context.clock._wall
         monkeypatch.setattr(north.context.clock, "_wall", lambda: true_time() - 600 * SECOND)
         await trio.sleep(120)  # keepalives compare the clocks
-        assert (restored.is_waiting(), await covered()) == (True, [False])
+        assert (north.service.awaited_notes.is_waiting(), await covered()) == (True, [False])
 
 
 async def test_the_acknowledged_wait_of_release_0_6_0_is_over(tmp_path):
@@ -213,7 +213,7 @@ async def test_the_acknowledged_wait_of_release_0_6_0_is_over(tmp_path):
         record = '{"members": [], "awaited": [], "is_acknowledged": true}'
         north.home.heard_since_restore.write_text(record)
         await north.start()
-        assert not north.service.restored_home.is_waiting()
+        assert not north.service.awaited_notes.is_waiting()
         await until(lambda: not north.home.heard_since_restore.exists())
 
 

@@ -169,4 +169,4 @@ async def test_an_imported_home_lets_out_only_the_studies_with_consent(tmp_path,
         new = await mesh.member(name, nord)
         await imported(new, old.home.folder)
         assert uids(await nord.find()) == [FIRST]
-        assert new.service.consents.is_required == (name == "Sued")
+        assert new.service.consents.recorded.is_required == (name == "Sued")

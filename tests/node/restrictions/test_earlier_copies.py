@@ -119,7 +119,7 @@ async def test_an_owner_names_no_study_without_consent_and_gives_strangers_no_li
     await nord.service.consents.give("7")
     await choose(nord, "opt-in")
     await receive(nord, "1.2.3", "9")
-    answer = nord.service.earlier_copies._answer
+    answer = nord.service.consent_answers._answer
     (note,) = notes(nord, Act.OPT_IN)
     asked = AskConsents(note.digest, (SECOND, "1.2.3", "1.2.4"), (0, 0))
     assert await answer(west.context.node, asked) == ConsentStates((), ())

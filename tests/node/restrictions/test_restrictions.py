@@ -102,7 +102,7 @@ async def test_an_emergency_opens_them_for_a_day_and_is_recorded(tmp_path, monke
         monkeypatch.setattr("meshpacs.node.startup.wall_us", store._wall)
         await sued.service.emergencies._remove_borrowed()
         assert held(sued) == 0
-        assert not sued.service.restrictions.borrowed()
+        assert not sued.service.emergency_state.borrowed()
         assert not (await sued.find()).matches
 
 
@@ -115,7 +115,7 @@ async def test_a_second_emergency_of_a_clinic_replaces_its_first_for_that_patien
         for user in ("Eva", "Otto"):
             act_for(ActingUser(user))
             await sued.service.emergencies.declare([PATIENT], "an accident")
-        assert [each.user for each in nord.service.restrictions.opened()] == ["Otto"]
+        assert [each.user for each in nord.service.emergency_state.opened()] == ["Otto"]
 
 
 async def test_an_emergency_needs_a_reason_and_a_patient(tmp_path):
@@ -266,12 +266,12 @@ async def test_a_study_that_is_restricted_no_longer_is_shared_again_after_an_eme
         await nord.service.restrictions.restrict("7")
         await sued.service.emergencies.declare([PATIENT], "an accident")
         await sued.fetch(STUDY)
-        assert sued.service.restrictions.borrowed()
+        assert sued.service.emergency_state.borrowed()
         digest = sued.service.erasures._store.digest(STUDY)
         await nord.service.restrictions.lift("7")
         await until(lambda: not sued.service.erasures._store.table.notes.restrictions(digest))
         await sued.service.emergencies._remove_borrowed()
-        assert not sued.service.restrictions.borrowed()
+        assert not sued.service.emergency_state.borrowed()
         (match,) = (await nord.find()).matches
         assert len(match.holders) == 2
 

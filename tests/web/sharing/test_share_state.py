@@ -129,10 +129,10 @@ async def test_no_link_opens_or_is_made_while_the_node_may_lack_decisions(tmp_pa
         viewer = await clinic.viewer(older)
         assert (await viewer.open()).status == 503
         await south.start()
-        await until(lambda: not north.service.restored_home.is_waiting())
+        await until(lambda: not north.service.awaited_notes.is_waiting())
         assert (await viewer.open()).status == 200
         await south.stop()
-        await trio.to_thread.run_sync(north.service.restored_home.begin_waiting)
+        await trio.to_thread.run_sync(north.service.awaited_notes.begin_waiting)
         assert (await viewer.ask("/contents")).status == 503
 
 
@@ -144,7 +144,7 @@ async def test_links_to_the_studies_of_an_unheard_clinic_wait_without_ending(tmp
         await north.fetch(STUDY)
         await links(north).add(ShareBody(STUDY))
         await south.stop()
-        await trio.to_thread.run_sync(north.service.restored_home.begin_waiting)
+        await trio.to_thread.run_sync(north.service.awaited_notes.begin_waiting)
         assert await states(north) == ["waiting"]
         await south.start()
         await until(lambda: not north.home.heard_since_restore.exists())

@@ -249,12 +249,15 @@ class CollectionGate(Gate):
             shared.context.names,
             access=None,
             activity=None,
+            rules=(),  # `withheld` asks the node's gate about the originals
+            check_current=shared.gate.check_current,
+            wait_for_key=None,
+            ask_for_consent=None,
         )
         self._collection = collection
         self._shared = shared
         self._store = store
         self._sent: set[tuple[str, NodeId]] = set()
-        self.check_current = shared.gate.check_current
 
     def _original(self, study_uid: str) -> Original | None:
         offer = self._collection.state.offers.get(study_uid)

@@ -369,7 +369,7 @@ class ScheduledViews(Views):
             fields=_fields_of(entry, texts_of(request)),
             modalities=list(dict.fromkeys((*usual, *MODALITIES))),
             stations=await trio.to_thread.run_sync(self._stations),
-            asks_consent=self._node.consents.is_required,
+            asks_consent=self._node.consents.recorded.is_required,
         )
 
     def _stations(self) -> Sequence[str]:
