@@ -40,6 +40,7 @@ from meshpacs.node.membership.membership import Membership
 from meshpacs.node.membership.retirement import Retirement
 from meshpacs.node.membership.views import AwayView, DepartureView, MemberView
 from meshpacs.node.outgoing.data_set import Piece, data_set_of, in_memory, needs_padding
+from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.replication.clean_stop import CleanStop
@@ -474,6 +475,10 @@ class FakeNodeService:
             audit=Mock(),
             not_asked_about=AsyncMock(return_value=None),
         )
+
+    @cached_property
+    def match_decisions(self) -> MatchDecisions:
+        return MatchDecisions(self.patients)
 
     @cached_property
     def local_patients(self):

@@ -86,7 +86,7 @@ async def _decide_about_patients(node):
     await service.moves.move(
         "1.2.826.0.1.4", StudyPart(series=("1.2.826.0.1.4.2",)), "1.2.826.0.1.5", confirmed=True
     )
-    await service.patients.decide("1.2.826.0.1.4", "1.2.826.0.1.5", "eva", same=True)
+    await service.match_decisions.decide("1.2.826.0.1.4", "1.2.826.0.1.5", "eva", same=True)
     await service.restrictions.restrict("ID77F")
     await service.opt_outs.add([PatientId("ID77E", "")])
     await service.consents.give("ID77D")

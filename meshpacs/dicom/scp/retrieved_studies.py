@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from itertools import combinations
 
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, may_be
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
@@ -37,7 +37,6 @@ from meshpacs.dicom.scp.sub_operations import (
     not_named,
 )
 from meshpacs.node.local_ids.local_matches import Matched
-from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
     PERSON_TAGS,
     Person,

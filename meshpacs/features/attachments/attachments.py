@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.limits import MAX_ATTACHMENT_BYTES, MIB
+from meshpacs.common.patient_id import parse_patient_id
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.dicom_json import dicom_json
@@ -29,7 +30,7 @@ from meshpacs.node.local_ids.local_patients import LocalPatients
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.patients.patients import Patients, parse_patient_id
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import Match

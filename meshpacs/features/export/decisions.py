@@ -27,8 +27,8 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.ownership.ownership import Ownership
+from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.patients.patient_links import NewDecision
-from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.restrictions.consents import Consents
@@ -63,12 +63,12 @@ class ExportedDecisions(Component):
     _consents: Consents
     _unreleased: UnreleasedStudies
     _holds: LegalHolds
-    _patients: Patients
+    _matches: MatchDecisions
     _audit: AuditLog
 
     def __post_init__(self) -> None:
         self._resolver = self._restrictions.resolver
-        self._links = self._patients.links
+        self._links = self._matches.links
 
     # ------------------------------------------------------------ export
 
@@ -279,7 +279,7 @@ class ExportedDecisions(Component):
                     await self._keep_study(row)
             except LocalFault as fault:
                 faults[at] = fault
-        refusals = await self._patients.add_decisions(list(pairs.values())) if pairs else []
+        refusals = await self._matches.add_decisions(list(pairs.values())) if pairs else []
         for at, refusal in zip(pairs, refusals, strict=True):
             faults[at] = refusal
         await self._consents.adopt(consents, ())

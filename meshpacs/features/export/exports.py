@@ -12,7 +12,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.instances import leaf_count
 from meshpacs.common.limits import EXPORT_REVIEW_S, MAX_EXPORT_INSTANCES
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, parse_patient_id
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.tally import NotDone
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
@@ -26,7 +26,7 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor, LocalUser, Recipient, noted_as
 from meshpacs.node.outgoing.retrievals import Retrievals
-from meshpacs.node.patients.patients import Patients, parse_patient_id
+from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.restrictions.recipients import Recipients
 from meshpacs.query.query import Query, Status

@@ -17,7 +17,7 @@ def set_up(
     )  # fmt: skip
     decisions = ExportedDecisions(
         node.context, node.ownership, node.restrictions, node.opt_outs, node.consents,
-        node.stores.unreleased, node.holds, node.patients, node.audit,
+        node.stores.unreleased, node.holds, node.match_decisions, node.audit,
     )  # fmt: skip
     node.add_workers(Worker("old_reviews", exports.discard_old_reviews, UNTIL_WOKEN))
     return exports, decisions

@@ -7,6 +7,7 @@ repeated after a crash writes the same entry again. Callers apply a sender's ord
 import trio
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.patient_id import may_be
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, field, replace, updated
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
@@ -16,7 +17,6 @@ from meshpacs.features.practice_software.model.examinations import Intent
 from meshpacs.features.practice_software.patient_changes import changed_since
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.node.core.study_events import StudyRequest
-from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService

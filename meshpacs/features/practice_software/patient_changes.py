@@ -8,7 +8,7 @@ from math import inf
 
 import trio
 
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, may_be
 from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
@@ -19,7 +19,6 @@ from meshpacs.features.practice_software.studies import (
     SEX,
     own_studies_with,
 )
-from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import (
     patient_in,
 )

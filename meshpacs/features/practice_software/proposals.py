@@ -14,6 +14,7 @@ import trio
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Micros
+from meshpacs.common.patient_id import may_be
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import PATIENT_ID
@@ -33,7 +34,6 @@ from meshpacs.node.core.study_changes import POLL_S, Changed, StudyChanges
 from meshpacs.node.corrections.linked_patients import changed_values
 from meshpacs.node.decisions.identity_notes import ConfirmedChange, is_described_by
 from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
-from meshpacs.node.patients.patients import may_be
 from meshpacs.node.patients.person import is_unidentified, patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
@@ -437,7 +437,7 @@ async def _link(node: NodeService, proposal: Proposal) -> Micros:
     was_merged = any(link.is_merge for link, _ in links.links_of(old))
     if old.patient_id == new.patient_id or not (proposal.kind == "link" or was_merged):
         return 0
-    await node.patients.keep_decision(old, new, acting_user().name, same=True, is_merge=True)
+    await node.match_decisions.keep_decision(old, new, acting_user().name, same=True, is_merge=True)
     return max(
         merge.at_us for merge in links.merges_into(new.number) if merge.first.number == old.number
     )

@@ -28,7 +28,7 @@ from meshpacs.common.disk import make_folder, sync_file, sync_folder, write_all
 from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.logger import log
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, may_be, parse_patient_id
 from meshpacs.common.structs import Mutable
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import (
@@ -52,7 +52,6 @@ from meshpacs.node.audit.messages import (
 from meshpacs.node.audit.views import AccessCheckView, AccessView
 from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.patients.matching_priors import are_namesakes
-from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.signed_notes.store import NoteStore

@@ -5,7 +5,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Component, Frozen
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.corrections import Corrections
-from meshpacs.node.patients.patients import Patients
+from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.patients.person import comparison_of, patient_in
 from meshpacs.node.patients.views import Comparison, StudyPatient
 
@@ -21,7 +21,7 @@ class ConflictingPatients(Frozen):
 class ConflictingIds(Component):
     _context: NodeContext
     _corrections: Corrections
-    _patients: Patients
+    _matches: MatchDecisions
 
     async def patients(self, study_uid: str) -> ConflictingPatients | None:
         """The patients whom `confirm` would link; None for another kind of conflict."""
@@ -47,7 +47,7 @@ class ConflictingIds(Component):
                 "This study is not waiting for a decision about two Patient IDs.",
                 "Somebody else may have decided already. Reload the page.",
             )
-        await self._patients.keep_decision(
+        await self._matches.keep_decision(
             patient_in(found.inactive),
             patient_in(found.active),
             by,

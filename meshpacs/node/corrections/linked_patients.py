@@ -24,6 +24,7 @@ from meshpacs.node.corrections.views import CorrectedStudyView, UnlinkedView
 from meshpacs.node.decisions.identity_notes import SEX, ConfirmedChange
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.decisions.resolver import Resolver, Subject
+from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, patient_in
 from meshpacs.node.patients.views import PatientLink, StudyPatient
@@ -66,6 +67,7 @@ async def entries_to_check(
 class LinkedPatients(Component):
     _context: NodeContext
     _patients: Patients
+    _matches: MatchDecisions
     _decisions: NodeDecisions
     _corrections: Corrections
     _patient_corrections: PatientCorrections
@@ -88,7 +90,7 @@ class LinkedPatients(Component):
 
         If its patient was merged into another, the earlier merges of third patients into it stay.
         """
-        links = self._patients.links_with(patient_id)
+        links = self._matches.links_with(patient_id)
         noted = {change.linked_us for change in self._notes.changes()}
         merges = {link for link in links if link.at_us in noted}
         if survivors := {
@@ -120,7 +122,7 @@ class LinkedPatients(Component):
             views = [
                 v for merge in merges[::-1] for v in await self._give_back(merge, confirmed=True)
             ]
-            removed = await self._patients.take_back(lambda link: link.at_us in times, by)
+            removed = await self._matches.take_back(lambda link: link.at_us in times, by)
         with logged("decisions_not_applied"):
             await self._decisions.reconcile(uids)
         after = await self._decisions.sent_results(uids)
@@ -182,9 +184,9 @@ class LinkedPatients(Component):
         if not self._undoing.locked():  # the next study's correction still needs the link
             await notes.end(await run(self._taken_back))
         if gone := await run(self._removed):
-            await self._patients.take_back(gone.__contains__, "")
+            await self._matches.take_back(gone.__contains__, "")
         merges = [link for change in notes.changes() if (link := change.link)]
-        await self._patients.restore(self._lost(merges), same=True)
+        await self._matches.restore(self._lost(merges), same=True)
         rows = [
             (link, Subject("", patient, link.at_us / SECOND))
             for link in (*links.all(), *links.rejected())
@@ -192,10 +194,10 @@ class LinkedPatients(Component):
             if patient.patient_name or patient.birth_date
         ]
         if erased := await resolver.resolve(rows):
-            await self._patients.remove_names(erased)
+            await self._matches.remove_names(erased)
         await notes.sign_rejections(links.rejected())
         present = await self._context.executor.read(self._changed_ids.present_decisions)
-        await self._patients.follow(present)
+        await self._matches.follow(present)
         if new := set(self._lost(notes.rejections())) - self._sought:
             self._sought |= new
             self.worker.wake()
@@ -232,7 +234,7 @@ class LinkedPatients(Component):
             if one and other:
                 await self._removals.sign_pending()
                 named = replace(rejection, patients=(one, other))
-                await self._patients.restore(self._lost([named]), same=False)
+                await self._matches.restore(self._lost([named]), same=False)
         return RETRY if self._lost(self._notes.rejections()) else None
 
     async def _unmasked(self, masked: StudyPatient) -> StudyPatient | None:

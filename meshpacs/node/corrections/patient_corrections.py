@@ -15,7 +15,7 @@ from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, may_be, parse_patient_id
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.workers import logged
@@ -35,12 +35,7 @@ from meshpacs.node.decisions.node_decisions import NodeDecisions, SentResults
 from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.absent_studies import AbsentStudies
-from meshpacs.node.patients.patients import (
-    Patients,
-    Search,
-    may_be,
-    parse_patient_id,
-)
+from meshpacs.node.patients.patients import Patients, Search
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
     PERSON_TAGS,

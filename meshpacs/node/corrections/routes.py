@@ -2,6 +2,7 @@
 
 from typing import Literal
 
+from meshpacs.common.patient_id import parse_patient_id
 from meshpacs.common.structs import replace
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.core.routes import Routes
@@ -14,7 +15,8 @@ from meshpacs.node.corrections.patient_corrections import (
     StudyPart,
     typed_values,
 )
-from meshpacs.node.patients.patients import Patients, parse_patient_id
+from meshpacs.node.patients.match_decisions import MatchDecisions
+from meshpacs.node.patients.patients import Patients
 
 ROUTES = Routes()
 
@@ -81,6 +83,7 @@ async def _move(
 @ROUTES.add("POST /v1/patients/match")
 async def _match(
     patients: Patients,
+    match_decisions: MatchDecisions,
     audit: AuditLog,
     *,
     study_uids: tuple[str, str],
@@ -91,7 +94,7 @@ async def _match(
     if decision is None:
         return await patients.match(*study_uids)
     same = {"confirm": True, "reject": False}.get(decision)
-    view = await patients.decide(*study_uids, by, same=same)
+    view = await match_decisions.decide(*study_uids, by, same=same)
     if decision == "reject":
         return replace(view, workstations=await audit.recipients_of_match(*view.patients))
     return view

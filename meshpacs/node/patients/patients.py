@@ -1,10 +1,7 @@
-"""`Patients`: finds the studies of a person, and keeps the decisions of staff about matches."""
+"""`Patients`: finds the person of a study or a Patient ID, and the studies of a person."""
 
 import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial
-from itertools import product
-from pathlib import Path
 from typing import Protocol
 
 import trio
@@ -14,8 +11,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_KNOWN_PATIENTS, MAX_VALUES_PER_KEY
-from meshpacs.common.logger import log
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, may_be
 from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, Mutable, field, replace
 from meshpacs.dataset.attributes import (
@@ -25,7 +21,7 @@ from meshpacs.dataset.attributes import (
     Level,
     Record,
 )
-from meshpacs.node.patients.patient_links import NewDecision, PatientLinks
+from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.person import (
     BIRTH_DATE,
     PERSON_TAGS,
@@ -34,16 +30,13 @@ from meshpacs.node.patients.person import (
     are_one_person,
     are_twins,
     describe_person,
-    is_meant,
     patient_id_in,
     patient_in,
     study_uid_of,
 )
 from meshpacs.node.patients.views import (
-    LinkView,
     MatchView,
     NotAsked,
-    PatientLink,
     PatientView,
     StudyPatient,
     Unsought,
@@ -57,14 +50,6 @@ from meshpacs.query.same_person import Demographics, Ids, Reason, compare
 
 KNOWN_S = 60.0
 """Seconds for which a study's patient is cached, in case this node misses a decision."""
-
-
-DECISIONS = {
-    True: "confirmed the match with",
-    False: "rejected the match with",
-    None: "took back the decision about the match with",
-}
-"""The audit log's text for each decision."""
 
 
 class InUse(LocalFault):
@@ -86,22 +71,6 @@ class Search(Protocol):
     ) -> QueryResult: ...
 
 
-def parse_patient_id(text: str, default_issuer: str = "") -> PatientId:
-    """Read `4711^^^CLINIC-NORTH` (HL7 data type CX), or a Patient ID alone.
-
-    Of an issuer with a universal id (`NAME&1.2.3&ISO`) the name is used if there is one.
-
-    Raises:
-        LocalFault: there is no Patient ID.
-    """
-    patient_id, _, rest = text.partition("^^^")
-    names = rest.partition("^")[0].split("&")
-    issuer = next((name.strip() for name in names if name.strip()), "")
-    if not patient_id.strip() or not text.isprintable():
-        raise LocalFault("There is no Patient ID.", "Write it like 4711^^^CLINIC-NORTH.")
-    return PatientId(patient_id.strip(), issuer or default_issuer)
-
-
 async def _none(*_: object, **__: object) -> tuple[()]:
     return ()
 
@@ -114,7 +83,7 @@ class _PatientSearch(Mutable):
 
 
 class Patients(Component):
-    """Finds each person's studies, and links Patient IDs.
+    """Follows the decisions of staff, which `MatchDecisions` changes.
 
     `issuer` returns the issuer of this clinic, or ""; `issuers` those of all members.
 
@@ -145,7 +114,6 @@ class Patients(Component):
     """Returns the setting `priors.matching`."""
 
     def __post_init__(self) -> None:
-        self._changing = trio.Lock()
         self._known = Cache[Match](MAX_KNOWN_PATIENTS, KNOWN_S, self.revision, trio.current_time)
         """The match of each study whose patient was asked for."""
         self._searches: dict[str, _PatientSearch] = {}
@@ -378,6 +346,31 @@ class Patients(Component):
             )
         return tuple(found)
 
+    async def match(self, study_uid: str, other_uid: str) -> MatchView:
+        """Whether two studies are of one person. One UID twice means that study's two patients.
+
+        Raises:
+            LocalFault, NoHolderFound: as for `person_of`.
+        """
+        is_one_study = study_uid == other_uid and is_uid(study_uid)
+        people = await self.people_in(study_uid, everywhere=True) if is_one_study else []
+        if len(people) == 2:
+            one, other = sorted(people, key=lambda person: person.patient.issuer != self.own_issuer)
+        else:
+            one = await self.person_of(study_uid)
+            other = await self.person_of(other_uid)
+            if are_identical(one.patient, other.patient):
+                other = await self._under_further_id(other)
+        return MatchView(
+            (one.patient, other.patient), one.relation(other.study), one.comparison(other.study)
+        )
+
+    async def _under_further_id(self, person: Person) -> Person:
+        """A study's patient under its second ID, if it has one: another owner's part keeps that."""
+        people = await self.people_in(study_uid_of(person.study), everywhere=True)
+        further = [other for other in people if not are_identical(other.patient, person.patient)]
+        return further[0] if len(further) == 1 else person
+
     # ------------------------------------------------------------ Patient IDs
 
     @property
@@ -407,10 +400,10 @@ class Patients(Component):
         Raises:
             LocalFault: no study has it, or it has no issuer.
         """
-        return _patients(await self._with_exact_id(patient_id), self.links)
+        return patient_views(await self.with_exact_id(patient_id), self.links)
 
-    async def _with_exact_id(self, patient_id: PatientId) -> list[Match]:
-        patient_id = self._with_issuer(patient_id)
+    async def with_exact_id(self, patient_id: PatientId) -> list[Match]:
+        patient_id = self.with_issuer(patient_id)
         found = await self.search(_query((PATIENT_ID, (patient_id.number,))))
         studies = [match for match in found.matches if patient_id_in(match.record) == patient_id]
         if not (studies and patient_id.number):
@@ -506,7 +499,7 @@ class Patients(Component):
         if not (patient_id.issuer or self.issuer()):
             found = await self.studies(await self.person_with(patient_id))
             return tuple(map(study_uid_of, found.matches))
-        wanted = self.links.linked_ids(self._with_issuer(patient_id))
+        wanted = self.links.linked_ids(self.with_issuer(patient_id))
         found = await self.search(
             _query((PATIENT_ID, tuple(patient_id.number for patient_id in wanted)))
         )
@@ -528,230 +521,11 @@ class Patients(Component):
             if compare(sought, patient_in(match.record), Ids.LINKED)
             in (Reason.EQUAL, Reason.SPELLING, Reason.UNIDENTIFIED)
         )
-        views = _patients(namesakes, self.links)
+        views = patient_views(namesakes, self.links)
         own = self.issuer()
         return tuple(sorted(views, key=lambda view: view.issuer != own))
 
-    # ------------------------------------------------------------ decisions of staff
-
-    async def link(
-        self, first: PatientId, second: PatientId, by: str, *, confirmed: bool
-    ) -> LinkView:
-        """Link two Patient IDs of one person; unless confirmed, only return their patients.
-
-        An ID without issuer is this clinic's.
-
-        Raises:
-            LocalFault: no study has one of the IDs, one has no issuer, or it is not clear who of
-                several people with one ID is meant.
-        """
-        if self._with_issuer(first) == self._with_issuer(second):
-            raise LocalFault("These are the same Patient IDs.", "Name two different ones.")
-        ours = await self._with_exact_id(first)
-        theirs = await self._with_exact_id(second)
-        pairs = list(product(_patients(ours, self.links), _patients(theirs, self.links)))
-        if len(pairs) > 1:
-            pairs = [
-                (one, other)
-                for one, other in pairs
-                if compare(_described(one), _described(other), Ids.LINKED).is_consistent
-            ]
-        if len(pairs) != 1:
-            raise LocalFault(
-                "Several patients have one of these Patient IDs.",
-                "Name a study of each: `meshpacs patient confirm STUDY_UID OTHER_UID`.",
-            )
-        if confirmed:
-            uids = study_uid_of(ours[0]), study_uid_of(theirs[0])
-            await self.keep_decision(
-                _described(pairs[0][0]), _described(pairs[0][1]), by, same=True, study_uids=uids
-            )
-        return LinkView(pairs[0], linked=confirmed)
-
-    async def link_arriving(self, known: PatientId, arriving: StudyPatient, by: str) -> None:
-        """Link a patient whose images are not stored yet with a known one of a similar name.
-
-        So the known patient's restriction, opt-out and consent apply from the first image on.
-
-        Raises:
-            LocalFault: no study has the known ID, none of its patients or several may be meant, or
-                the link contradicts another decision.
-        """
-        studies = await self._with_exact_id(known)
-        meant = list(map(_described, _patients(studies, self.links)))
-        if len(meant) > 1:
-            meant = [one for one in meant if compare(one, arriving, Ids.LINKED).is_consistent]
-        if len(meant) != 1:
-            raise LocalFault(
-                "Several patients have one of these Patient IDs.",
-                "Name a study of each: `meshpacs patient confirm STUDY_UID OTHER_UID`.",
-            )
-        if not self.links.between(meant[0], arriving):
-            uids = (
-                study_uid_of(match) for match in studies if patient_in(match.record) == meant[0]
-            )
-            await self.keep_decision(meant[0], arriving, by, same=True, study_uids=(next(uids),))
-
-    async def match(self, study_uid: str, other_uid: str) -> MatchView:
-        """Whether two studies are of one person. One UID twice means that study's two patients.
-
-        Raises:
-            LocalFault, NoHolderFound: as for `person_of`.
-        """
-        is_one_study = study_uid == other_uid and is_uid(study_uid)
-        people = await self.people_in(study_uid, everywhere=True) if is_one_study else []
-        if len(people) == 2:
-            one, other = sorted(people, key=lambda person: person.patient.issuer != self.own_issuer)
-        else:
-            one = await self.person_of(study_uid)
-            other = await self.person_of(other_uid)
-            if are_identical(one.patient, other.patient):
-                other = await self._under_further_id(other)
-        return MatchView(
-            (one.patient, other.patient), one.relation(other.study), one.comparison(other.study)
-        )
-
-    async def _under_further_id(self, person: Person) -> Person:
-        """A study's patient under its second ID, if it has one: another owner's part keeps that."""
-        people = await self.people_in(study_uid_of(person.study), everywhere=True)
-        further = [other for other in people if not are_identical(other.patient, person.patient)]
-        return further[0] if len(further) == 1 else person
-
-    async def decide(
-        self, study_uid: str, other_uid: str, by: str, *, same: bool | None
-    ) -> MatchView:
-        """Confirm or reject that two studies are of the same person; None withdraws the decision.
-
-        It applies to all studies of both patients, at this clinic only.
-
-        Raises:
-            LocalFault: this clinic has no issuer, or both studies have the same patient data.
-            NoHolderFound: as for `person_of`.
-        """
-        self._with_issuer(PatientId("", ""))
-        one, other = (await self.match(study_uid, other_uid)).patients
-        if are_identical(one, other) and same is False:
-            raise LocalFault(
-                "Both studies have the same Patient ID, name and birth date.",
-                "If one is another person's, correct its patient.",
-            )
-        was_linked = self.links.between(one, other) is True
-        await self.keep_decision(one, other, by, same=same, study_uids=(study_uid, other_uid))
-        return replace(await self.match(study_uid, other_uid), was_linked=was_linked)
-
-    async def decide_scheduled(
-        self, scheduled: Match, other_uid: str, by: str, *, same: bool
-    ) -> None:
-        """Like `decide`, for the patient of a worklist entry, who need not have a study yet."""
-        own_id = self._with_issuer(parse_patient_id(patient_id_in(scheduled.record).number))
-        patient = patient_in(scheduled.record)
-        other = (await self.person_of(other_uid)).patient
-        keep = partial(self.keep_decision, other=other, by=by, same=same, study_uids=(other_uid,))
-        await keep(patient)
-        if patient.issuer not in (own_id.issuer, *self.issuers().values()):
-            # The modality may drop the practice software's issuer; see `scheduled_person`.
-            await keep(replace(patient, issuer=own_id.issuer))
-
-    async def undo_rejection(self, scheduled: Match, other_uid: str, by: str) -> None:
-        """Take back what says that a study is not a scheduled patient's, under any linked ID."""
-        person = self.scheduled_person(scheduled)
-        other = (await self.person_of(other_uid)).patient
-        times = {
-            rejection.at_us
-            for patient in (person.patient, *person.linked)
-            for rejection, ours, theirs in self.links.rejections_of(patient)
-            if is_meant(other, theirs, ours)
-        }
-        await self.take_back(lambda decision: decision.at_us in times, by)
-
-    async def keep_decision(
-        self,
-        one: StudyPatient,
-        other: StudyPatient,
-        by: str,
-        *,
-        same: bool | None,
-        is_merge: bool = False,
-        study_uids: tuple[str, ...] = (),
-    ) -> None:
-        decide = partial(
-            self.links.decide,
-            one,
-            other,
-            by,
-            same=same,
-            is_merge=is_merge,
-            study_uids=study_uids,
-        )
-        async with self._changing:
-            await trio.to_thread.run_sync(decide)
-        self._note(one.patient_id, other.patient_id, DECISIONS[same])
-        log.info("patient_numbers_linked" if same else "patient_numbers_unlinked", by=by)
-
-    async def add_decisions(self, decisions: Sequence[NewDecision]) -> list[LocalFault | None]:
-        """Make the decisions that are new. Returns for each why it is refused, if it is."""
-        async with self._changing:
-            results = await trio.to_thread.run_sync(self.links.add_new, decisions)
-        for decision, result in zip(decisions, results, strict=True):
-            if result is True:
-                self._note(
-                    decision.one.patient_id, decision.other.patient_id, DECISIONS[decision.same]
-                )
-        return [result if isinstance(result, LocalFault) else None for result in results]
-
-    def links_with(self, patient_id: PatientId) -> set[PatientLink]:
-        """The links of a Patient ID.
-
-        Raises:
-            LocalFault: there are none.
-        """
-        patient_id = self._with_issuer(patient_id)
-        links = {link for link in self.links.all() if patient_id in (link.first, link.second)}
-        if not links:
-            what = "{id} is linked with no other Patient ID."
-            raise LocalFault(what, "`meshpacs patient links` shows all.").format(id=patient_id)
-        return links
-
-    async def restore(self, decisions: Collection[PatientLink], *, same: bool) -> None:
-        """Add the links or rejections that a restore has lost."""
-        if decisions:
-            async with self._changing:
-                await trio.to_thread.run_sync(partial(self.links.restore, decisions, same=same))
-
-    async def follow(self, present: Mapping[PatientLink, Iterable[PatientLink]]) -> None:
-        """Move decisions to their patients' present IDs; see `PatientLinks.follow`."""
-        if present:
-            async with self._changing:
-                await trio.to_thread.run_sync(self.links.follow, present)
-
-    async def take_back(self, is_wanted: Callable[[PatientLink], bool], by: str) -> int:
-        """Remove some links and rejections, and return their number."""
-        async with self._changing:
-            removed = await trio.to_thread.run_sync(self.links.remove, is_wanted)
-        for link in removed:
-            self._note(link.first, link.second, DECISIONS[None])
-            log.info("patient_numbers_unlinked", by=by)
-        return len(removed)
-
-    async def remove_names(self, decisions: Collection[PatientLink]) -> None:
-        """Remove the names and birth dates from decisions about an erased patient."""
-        async with self._changing:
-            await trio.to_thread.run_sync(self.links.remove_names, decisions)
-        for decision in decisions:
-            self._note(decision.first, decision.second, "an erasure ended the decision about")
-
-    async def adopt(
-        self, file: Path, is_removed: Callable[[str], bool], erased: Collection[str]
-    ) -> None:
-        """Take over the decisions in an old home's file; see `PatientLinks.adopt`."""
-        async with self._changing:
-            await trio.to_thread.run_sync(self.links.adopt, file, is_removed, erased)
-
-    def _note(self, one: PatientId, other: PatientId, what: str) -> None:
-        for patient, compared in dict.fromkeys(((one, other), (other, one))):
-            self.audit(patient, f"{what} {compared}".strip())
-
-    def _with_issuer(self, patient_id: PatientId) -> PatientId:
+    def with_issuer(self, patient_id: PatientId) -> PatientId:
         issuer = patient_id.issuer or self.issuer()
         if not issuer:
             raise LocalFault(
@@ -771,14 +545,7 @@ def _is_of(match: Match, ids: Collection[PatientId]) -> bool:
     return not ids or any(may_be(patient_id_in(match.record), patient_id) for patient_id in ids)
 
 
-def may_be(found: PatientId, wanted: PatientId) -> bool:
-    """Whether a Patient ID is the wanted one, as far as both issuers are known."""
-    return found.number == wanted.number and (
-        not (found.issuer and wanted.issuer) or found.issuer == wanted.issuer
-    )
-
-
-def _patients(found: Iterable[Match], decisions: PatientLinks) -> tuple[PatientView, ...]:
+def patient_views(found: Iterable[Match], decisions: PatientLinks) -> tuple[PatientView, ...]:
     """One view for each person with a Patient ID and an issuer, as their first study names them."""
     studies: dict[StudyPatient, int] = {}
     records: dict[StudyPatient, Record] = {}
@@ -803,10 +570,6 @@ def _patients(found: Iterable[Match], decisions: PatientLinks) -> tuple[PatientV
         PatientView(patient.number, patient.issuer, patient.patient_name, patient.birth_date, count)
         for patient, count in studies.items()
     )
-
-
-def _described(view: PatientView) -> StudyPatient:
-    return StudyPatient(view.number, view.issuer, view.patient_name, view.birth_date)
 
 
 def _check_not_withheld(result: QueryResult) -> None:

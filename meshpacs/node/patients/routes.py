@@ -1,10 +1,12 @@
 """Routes of the admin API for priors, and for the decisions of staff about matches."""
 
 from meshpacs.common.ids import short
+from meshpacs.common.patient_id import parse_patient_id
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.core.view_json import Names
 from meshpacs.node.patients.known_patient import differing_values
-from meshpacs.node.patients.patients import InUse, Patients, parse_patient_id
+from meshpacs.node.patients.match_decisions import MatchDecisions
+from meshpacs.node.patients.patients import InUse, Patients
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.patients.views import StudyPatient
 
@@ -56,8 +58,8 @@ async def _patient_links(patients: Patients) -> object:
 
 @ROUTES.add("POST /v1/patients/link")
 async def _link_patients(
-    patients: Patients, *, numbers: tuple[str, str], by: str, confirmed: bool = False
+    match_decisions: MatchDecisions, *, numbers: tuple[str, str], by: str, confirmed: bool = False
 ) -> object:
     """`numbers` are Patient IDs like `4711^^^CLINIC-NORTH`; without an issuer, this clinic's."""
     first, second = map(parse_patient_id, numbers)
-    return await patients.link(first, second, by, confirmed=confirmed)
+    return await match_decisions.link(first, second, by, confirmed=confirmed)

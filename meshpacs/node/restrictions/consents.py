@@ -15,7 +15,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest
 from meshpacs.common.logger import log
 from meshpacs.common.members import EARLIER_COPIES_RELEASE, is_outdated
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, parse_patient_id
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component
@@ -26,7 +26,6 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.patient_links import PatientLinks
-from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.node.patients.views import PatientLink
 from meshpacs.node.restrictions.recorded_consents import KNOWN_NOTES, RecordedConsents, numbers_in
 from meshpacs.node.restrictions.restrictions import Restrictions

@@ -9,12 +9,11 @@ from enum import StrEnum
 from meshpacs.common.any_of import AnyOf
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, may_be, parse_patient_id
 from meshpacs.common.structs import Component
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.outgoing import gate
 from meshpacs.node.outgoing.gate import OtherMember, Recipient
-from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.patients.views import NotAsked, Unsought
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.restrictions.confined import ConfinedStudies

@@ -12,14 +12,13 @@ from meshpacs.common import quoting
 from meshpacs.common.acting_user import acting_user
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, may_be, parse_patient_id
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import replace
 from meshpacs.mesh.signed_notes.study_notes import ALL_VERSIONS, Act, Erasure, ErasureState
 from meshpacs.node.audit.messages import RESTRICTED_HERE, RESTRICTION_LIFTED, Event
 from meshpacs.node.erasure.erasures import Erasures
 from meshpacs.node.outgoing.gate import Gate, LinkVisitor
-from meshpacs.node.patients.patients import may_be, parse_patient_id
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.node.restrictions.patient_studies import Coverage
 from meshpacs.node.restrictions.reports import RestrictionReports

@@ -26,7 +26,7 @@ from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, SignedNote, ori
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.moves import SeriesMoves
-from meshpacs.node.patients.patients import Patients
+from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.restrictions.consents import Consents
 from meshpacs.node.restrictions.objections import Objections
@@ -52,7 +52,7 @@ class OldHomeImport(Component):
     _opt_outs: OptOuts
     _consents: Consents
     _unreleased: UnreleasedStudies
-    _patients: Patients
+    _matches: MatchDecisions
     _rejections: Rejections
     _moves: SeriesMoves
     _access_changes: AccessChanges
@@ -262,7 +262,7 @@ class OldHomeImport(Component):
         if links is not None:  # a backup may have links that were removed later
             is_removed = partial(self._access_changes.is_removed, by=home.node)
             erased = await trio.to_thread.run_sync(self._erased_ids, home)
-            await self._patients.adopt(links, is_removed, erased)
+            await self._matches.adopt(links, is_removed, erased)
         if rejections is not None:
             await self._rejections.adopt(rejections)
         if moves is not None:

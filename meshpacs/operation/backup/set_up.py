@@ -29,6 +29,6 @@ def old_home_import(node: NodeService) -> OldHomeImport:
     """Create the screen for the files of one import."""
     return OldHomeImport(
         node.context, node.fetch_services, node.note_exchange, node.restrictions, node.opt_outs,
-        node.consents, node.stores.unreleased, node.patients, node.rejections, node.moves,
+        node.consents, node.stores.unreleased, node.match_decisions, node.rejections, node.moves,
         node.access_changes,
     )  # fmt: skip

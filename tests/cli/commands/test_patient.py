@@ -35,8 +35,8 @@ def node(tmp_path):
         return replace(found, matches=tuple(m for m in matches if matcher.matches(m.record)))
 
     async def unlink(patient_id, by):
-        removed = await mesh.patients.take_back(
-            mesh.patients.links_with(patient_id).__contains__, by
+        removed = await mesh.match_decisions.take_back(
+            mesh.match_decisions.links_with(patient_id).__contains__, by
         )
         return UnlinkedView(
             removed=removed, studies=("1.4",), taken_along=2, studies_to_check=("1.5",),

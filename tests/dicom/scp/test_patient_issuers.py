@@ -143,6 +143,6 @@ async def test_a_patient_is_not_retrieved_with_another_persons_cd(tmp_path: Path
                 done = await run_failing_dcmtk("getscu", server, "-d", *words, *keys)
                 assert "several patients" in done.stdout
                 assert not [*folder.iterdir()]
-            await nord.service.patients.decide(ANNA, BERT, "Eva", same=True)
+            await nord.service.match_decisions.decide(ANNA, BERT, "Eva", same=True)
             await run_dcmtk("getscu", server, *words)
         assert [*folder.iterdir()]

@@ -54,7 +54,7 @@ async def test_each_kind_of_decision_holds_after_an_import_elsewhere(mesh, tmp_p
     await take_in(nord, image(1, PatientID="007"), *map(image, range(2, 9)))
     old = nord.service
     await old.restrictions.restrict("007")
-    await old.patients.link(PatientId("007", ""), PatientId("P2", ""), "Eva", confirmed=True)
+    await old.match_decisions.link(PatientId("007", ""), PatientId("P2", ""), "Eva", confirmed=True)
     await old.opt_outs.add([PatientId("P3", ""), PatientId("=no study", "")])
     await old.consents.give("P4", "2020-01-31")
     await old.consents.withdraw("P5")
@@ -105,7 +105,7 @@ async def test_no_decision_reaches_another_person_with_the_same_patient_id(mesh,
     await old.restrictions.restrict("P1")
     await old.opt_outs.add([PatientId("P2", "")])
     await old.consents.give("P3")
-    await old.patients.link(PatientId("P3", ""), PatientId("P4", ""), "Eva", confirmed=True)
+    await old.match_decisions.link(PatientId("P3", ""), PatientId("P4", ""), "Eva", confirmed=True)
     await export(nord, out)
     rows = [*read_decisions(out / "decisions.csv").values()]
     assert {row.patient_id for row in rows if row.decision is Kind.NO_CONSENT} == {"P1", "P2", "P5"}
@@ -133,10 +133,10 @@ async def test_a_rejected_match_is_exported_with_both_patients_and_ends_no_link(
     nord = await mesh.founder()
     await take_in(nord, image(1), image(2))
     patients = nord.service.patients
-    await patients.decide("1.2.3.1", "1.2.3.2", "Eva", same=False)
+    await nord.service.match_decisions.decide("1.2.3.1", "1.2.3.2", "Eva", same=False)
     assert (await export(nord, tmp_path / "one", "PatientID=P1")).decisions == 0
     assert (await export(nord, tmp_path / "out")).decisions == 1
-    await patients.decide("1.2.3.1", "1.2.3.2", "Eva", same=True)
+    await nord.service.match_decisions.decide("1.2.3.1", "1.2.3.2", "Eva", same=True)
     assert await import_export(nord, tmp_path / "out", is_named=True) == [Kind.REJECTION]
     assert len(patients.links.all()) == 1
 

@@ -30,7 +30,7 @@ async def with_confirmed_cd(mesh, **patient):
     nord = await mesh.founder(issuer="NORD")
     await send(nord, image(OWN, **patient))
     await send(nord, image(PRIOR, **OF_CD | patient))
-    await nord.service.patients.decide(OWN, PRIOR, "dora", same=True)
+    await nord.service.match_decisions.decide(OWN, PRIOR, "dora", same=True)
     return nord
 
 
@@ -50,13 +50,13 @@ async def test_a_decision_follows_the_owners_correction_without_a_copy(mesh, sam
     await send(nord, image(OWN))
     await send(sued, image(PRIOR, PatientID="K-8"))
     patients = nord.service.patients
-    await patients.decide(OWN, PRIOR, "dora", same=same)
+    await nord.service.match_decisions.decide(OWN, PRIOR, "dora", same=same)
     stored = patients.links.all if same else patients.links.rejected
     await correct(sued, PRIOR, {PATIENT_ID: "K-9"})
     await until(lambda: stored()[-1].second == PatientId("K-9", "SUED"))
     assert (await patients.match(OWN, PRIOR)).relation is relation
     assert not nord.context.archive.study_entries(PRIOR)
-    await patients.decide(OWN, PRIOR, "dora", same=None)
+    await nord.service.match_decisions.decide(OWN, PRIOR, "dora", same=None)
     assert not stored()
 
 

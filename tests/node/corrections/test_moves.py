@@ -239,7 +239,7 @@ async def test_an_undo_does_not_warn_of_two_patients_whom_staff_have_confirmed_a
     await service.moves.move(STUDY, SERIES, TARGET, confirmed=True)
     eva = StudyPatient("7", service.patients.own_issuer, "Muster^Eva", "")
     ewa = replace(eva, number="9", patient_name="Muster^Ewa")
-    await service.patients.keep_decision(eva, ewa, "staff", same=True)
+    await service.match_decisions.keep_decision(eva, ewa, "staff", same=True)
     undone = await service.moves.undo(STUDY, SERIES, TARGET, confirmed=True)
     assert len(node.context.archive.study_patients([STUDY])[STUDY].records) == 2
     assert undone.two_patients == ()

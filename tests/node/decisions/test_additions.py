@@ -74,7 +74,9 @@ async def restricted(mesh):
 
 async def linked(mesh):
     patients = mesh.north.service.patients
-    await patients.link(ERIKA, PatientId("ID77C", "SOUTH"), "eva", confirmed=True)
+    await mesh.north.service.match_decisions.link(
+        ERIKA, PatientId("ID77C", "SOUTH"), "eva", confirmed=True
+    )
 
     async def stands():
         found = await patients.studies(await patients.person_of(OF_SOUTH))

@@ -228,7 +228,9 @@ async def test_priors_are_sought_when_a_user_asks_and_never_under_a_replaced_nam
 
         assert not await priors()
         assert await priors(is_asked=True) == {OF_ANNA}
-        await sued.patients.link(PatientId("S1", ""), PatientId("S2", ""), "eva", confirmed=True)
+        await sued.match_decisions.link(
+            PatientId("S1", ""), PatientId("S2", ""), "eva", confirmed=True
+        )
         assert OF_OTTO in await priors(is_asked=True)
         values = typed_values("Muster, Anna", None, None, None)
         await sued.patient_corrections.correct(wrong, "", values, confirmed=True)

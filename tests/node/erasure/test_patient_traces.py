@@ -24,7 +24,7 @@ async def clinics(tmp_path):
         there = {"3": ("K-8", ANNA), "4": ("K-9", ANNA), "5": ("K-10", BELA)}
         await sued.take_in(tmp_path / "s", {n: file(f"1.{n}", *there[n]) for n in there})
         for one, other, same in (("1.1", "1.3", True), ("1.1", "1.4", False), ("1.2", "1.5", True)):
-            await nord.service.patients.decide(one, other, "Eva", same=same)
+            await nord.service.match_decisions.decide(one, other, "Eva", same=same)
         yield nord, sued
 
 

@@ -45,7 +45,7 @@ class Clinics:
         self.nord, self.sued = nord, sued
 
     async def decide(self, *, same):
-        await self.nord.service.patients.decide(OWN, PRIOR, "dora", same=same)
+        await self.nord.service.match_decisions.decide(OWN, PRIOR, "dora", same=same)
 
     @asynccontextmanager
     async def workstation(self, *, local_ids=True):
@@ -157,17 +157,22 @@ async def test_a_mixed_study_is_not_relabelled(clinics):
 async def test_of_two_local_ids_only_the_survivor_of_a_merge_is_used(clinics):
     patients = clinics.nord.service.patients
     await send(clinics.nord, image("1.5", PatientID="9", StudyDate="20010101"))
-    await patients.link(PatientId("7", ""), PatientId("9", ""), "dora", confirmed=True)
+    await clinics.nord.service.match_decisions.link(
+        PatientId("7", ""), PatientId("9", ""), "dora", confirmed=True
+    )
     assert await clinics.ids_in_prior() == {"7"}
     former, survivor = (await patients.match(OWN, "1.5")).patients
-    await patients.keep_decision(former, survivor, "dora", same=True, is_merge=True)
+    await clinics.nord.service.match_decisions.keep_decision(
+        former, survivor, "dora", same=True, is_merge=True
+    )
     assert await clinics.ids_in_prior() == {"9"}
 
 
 async def test_all_studies_get_the_id_of_the_newest_order_unless_it_means_two_people(clinics):
-    patients = clinics.nord.service.patients
     await send(clinics.nord, image("1.5", PatientID="9", StudyDate="20010101"))
-    eva, _ = (await patients.decide(OWN, "1.5", "dora", same=True)).patients
+    eva, _ = (
+        await clinics.nord.service.match_decisions.decide(OWN, "1.5", "dora", same=True)
+    ).patients
     sent = await clinics.get("PatientID=7", level=Level.PATIENT)
     assert [data.PatientID for data in sent] == ["7"] * 3
     assert [await clinics.store(data) for data in sent] == ["unchanged"] * 3
@@ -246,7 +251,7 @@ async def test_a_capture_that_is_sent_again_after_an_undo_changes_nothing(clinic
     for study in (PRIOR, "1.6"):
         capture = image(study, 5, **CAPTURE | {"SeriesInstanceUID": f"{study}.9"})
         for same, outcome in ((True, "stored"), (None, "unchanged")):
-            await clinics.nord.service.patients.decide(OWN, study, "dora", same=same)
+            await clinics.nord.service.match_decisions.decide(OWN, study, "dora", same=same)
             assert await clinics.store(capture) == outcome
     clinics.assert_undisturbed()
 

@@ -97,7 +97,7 @@ async def test_two_namesakes_at_one_clinic_match_only_once_linked(clinics, clini
     await clinics.ids_in_prior()  # a copy here must not hide the namesake
     await send(getattr(clinics, clinic), image("1.3", PatientID="9", StudyDate="20010102"))
     await assert_no_match(clinics)
-    await clinics.nord.service.patients.decide(linked, "1.3", "dora", same=True)
+    await clinics.nord.service.match_decisions.decide(linked, "1.3", "dora", same=True)
     assert await listed(clinics) == {OWN, PRIOR, "1.3"}
 
 
@@ -126,7 +126,7 @@ async def test_nothing_matches_without_the_setting(clinics):
 
 async def test_a_match_is_not_passed_on(clinics):
     await send(clinics.sued, image("1.3", PatientID="K-9", PatientName="Roth^Eva"))
-    await clinics.nord.service.patients.decide(PRIOR, "1.3", "dora", same=True)
+    await clinics.nord.service.match_decisions.decide(PRIOR, "1.3", "dora", same=True)
     assert await listed(clinics) == {OWN, PRIOR}
 
 
@@ -200,7 +200,7 @@ async def test_the_export_page_says_that_a_match_needs_a_confirmation(clinics, t
     staff = await browser(clinics.nord.service, tmp_path)
     page = (await staff.get(f"/export/{OWN}")).body.decode()
     assert (page.count(MARK), page.count('name="study"')) == (1, 1)
-    await clinics.nord.service.patients.decide(OWN, PRIOR, "dora", same=True)
+    await clinics.nord.service.match_decisions.decide(OWN, PRIOR, "dora", same=True)
     page = (await staff.get(f"/export/{OWN}")).body.decode()
     assert (page.count(MARK), page.count('name="study"')) == (0, 2)
 

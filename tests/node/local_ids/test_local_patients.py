@@ -156,7 +156,9 @@ async def test_the_page_and_a_workstation_list_confirmed_priors_and_no_stranger(
         await receive(nord, file("1.1", "7", ANNA), file("1.4", "W77", BELA))
         await receive(sued, file("1.2", "W77", ANNA), file("1.3", "7", BELA))
         ours = PatientId("7", nord.service.patients.own_issuer)
-        await nord.service.patients.link(ours, PatientId("W77", "SUED"), "eva", confirmed=True)
+        await nord.service.match_decisions.link(
+            ours, PatientId("W77", "SUED"), "eva", confirmed=True
+        )
         user = await browser(nord.service, tmp_path)
 
         async def shown(answer):
@@ -262,7 +264,7 @@ async def test_a_restricted_patients_id_finds_her_priors_only_here_and_says_so(t
         await nord.take_in(tmp_path / "n", {"1": file("1.1", "7", ANNA), "2": cd})
         await sued.take_in(tmp_path / "s", {"3": file("1.3", "S9", ANNA)})
         for other in "1.2", "1.3":
-            await nord.service.patients.decide("1.1", other, "staff", same=True)
+            await nord.service.match_decisions.decide("1.1", other, "staff", same=True)
         await nord.service.restrictions.restrict("7")
         search = await nord.service.id_searches.by_text(read_search("7", (), date(2027, 1, 1)))
         found = await find_text(

@@ -240,9 +240,9 @@ async def test_a_match_with_one_owners_patient_labels_the_others_version(mesh, p
         uids = {"SeriesInstanceUID": f"{uid}.1", "SOPInstanceUID": f"{uid}.1.1"}
         file = changed(LATE, PatientID=number, StudyInstanceUID=uid, **uids)
         await node.take_in(mesh.folder / uid, {"1": file})
-    await east.service.patients.decide("1.8", "1.9", "dora", same=True)
+    await east.service.match_decisions.decide("1.8", "1.9", "dora", same=True)
     if is_denied:
-        await east.service.patients.decide("1.8", "1.10", "dora", same=False)
+        await east.service.match_decisions.decide("1.8", "1.10", "dora", same=False)
     assert await found(east, "7")
     registry = FakeAeRegistry(RemoteAe("TEST", "*", local_ids=True))
     for _ in range(2):

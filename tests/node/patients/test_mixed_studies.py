@@ -158,7 +158,7 @@ async def test_lists_and_all_retrievals_agree(tmp_path, seed):
             StudyPatient("7", "NORD", ANNA.patient_name, BORN),
             StudyPatient("9", "SUED", linked.patient_name, BORN),
         )
-        await nord.service.patients.keep_decision(*ends, "dora", same=True)
+        await nord.service.match_decisions.keep_decision(*ends, "dora", same=True)
         async with (
             web_client(nord.service, tmp_path) as web,
             running_server(FakeNodeService(), "SHARED") as shared,
@@ -210,7 +210,7 @@ async def test_a_retrieval_by_the_id_alone_names_both_given_names_until_they_are
             }
             end = (await get(requestor, **asked)).end
             assert end.comment == "Anna or Ida? Confirm the prior on the web page."
-            await nord.service.patients.decide("1.1", "1.2", "dora", same=True)
+            await nord.service.match_decisions.decide("1.1", "1.2", "dora", same=True)
             end = (await get(requestor, **asked)).end
             assert (end.status, end.completed) == (0, 2)
 
@@ -239,6 +239,6 @@ async def test_staff_confirm_that_two_spellings_on_one_cd_are_one_person(tmp_pat
         sued = await mesh.member("Sued", nord, issuer="SUED")
         await receive(nord, file("1.1", 1, ANNA))
         await receive(sued, file("1.1", 2, ANA._replace(number="9")))
-        view = await nord.service.patients.decide("1.1", "1.1", "dora", same=True)
+        view = await nord.service.match_decisions.decide("1.1", "1.1", "dora", same=True)
         assert [each.number for each in view.patients] == ["7", "9"]
         await nord.service.patients.check_one_patient("1.1")

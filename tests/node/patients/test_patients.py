@@ -10,11 +10,12 @@ from meshpacs.common.cache import unchanging
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.limits import MAX_IDS_OF_PERSON
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, parse_patient_id
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level
+from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.patients.patient_links import NewDecision, PatientLinks
-from meshpacs.node.patients.patients import KNOWN_S, Patients, parse_patient_id
+from meshpacs.node.patients.patients import KNOWN_S, Patients
 from meshpacs.node.patients.person import Person, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.merge import Match, QueryResult
@@ -109,7 +110,9 @@ async def test_a_link_is_for_one_of_two_people_with_one_id(tmp_path):
     anna, bela = study("1.1", issuer="NORD", **ANNA), study("1.2", issuer="NORD", **BELA)
     there = study("1.3", "K-8", "SUED", **ANNA)
     found = patients(tmp_path, bela, anna, there)
-    await found.link(PatientId("4711", ""), PatientId("K-8", "SUED"), "eva", confirmed=True)
+    await MatchDecisions(found).link(
+        PatientId("4711", ""), PatientId("K-8", "SUED"), "eva", confirmed=True
+    )
     assert await uids_with(found, there) == ["1.1", "1.3"]
     assert await uids_with(found, bela) == ["1.2"]
     with pytest.raises(LocalFault, match="Several patients"):
@@ -225,11 +228,11 @@ async def test_linked_numbers_are_one_person_until_they_are_unlinked(tmp_path):
     found = patients(tmp_path, here, there, study("1.3", "4711", "SUED", **BELA))
     numbers = PatientId("4711", ""), PatientId("K-8", "SUED")
 
-    view = await found.link(*numbers, "eva", confirmed=False)
+    view = await MatchDecisions(found).link(*numbers, "eva", confirmed=False)
     assert [each.patient_name for each in view.patients] == ["Muster^Anna"] * 2
     assert await uids_with(found, here) == ["1.1"]
 
-    await found.link(*numbers, "eva", confirmed=True)
+    await MatchDecisions(found).link(*numbers, "eva", confirmed=True)
     after_restart = patients(tmp_path, here, there, study("1.3", "4711", "SUED", **BELA))
     assert await uids_with(after_restart, here) == ["1.1", "1.2"]
     assert await uids_with(after_restart, there) == ["1.1", "1.2"]
@@ -238,20 +241,25 @@ async def test_linked_numbers_are_one_person_until_they_are_unlinked(tmp_path):
     assert link.by == "eva"
 
     assert (
-        await after_restart.take_back(after_restart.links_with(numbers[1]).__contains__, "eva") == 1
+        await MatchDecisions(after_restart).take_back(
+            MatchDecisions(after_restart).links_with(numbers[1]).__contains__, "eva"
+        )
+        == 1
     )
     assert await uids_with(after_restart, here) == ["1.1"]
     with pytest.raises(LocalFault, match="no other Patient ID"):
-        after_restart.links_with(numbers[1])
+        MatchDecisions(after_restart).links_with(numbers[1])
 
 
 async def test_a_number_without_a_study_or_an_issuer_is_not_linked(tmp_path):
     here = study("1.1", issuer="NORD", **ANNA)
     numbers = PatientId("4711", ""), PatientId("K-8", "SUED")
     with pytest.raises(LocalFault, match="No study has the Patient ID K-8"):
-        await patients(tmp_path, here).link(*numbers, "eva", confirmed=True)
+        await MatchDecisions(patients(tmp_path, here)).link(*numbers, "eva", confirmed=True)
     with pytest.raises(LocalFault, match="no issuer"):
-        await patients(tmp_path, here, issuer="").link(*numbers, "eva", confirmed=True)
+        await MatchDecisions(patients(tmp_path, here, issuer="")).link(
+            *numbers, "eva", confirmed=True
+        )
 
 
 def test_one_person_has_a_limited_number_of_numbers(tmp_path):
@@ -393,7 +401,7 @@ async def test_a_persons_studies_are_found_at_other_clinics(tmp_path):
         view = await found.similar("Muster^Anna", "19700101")
         numbers = [each.patient_id for each in view]
         assert numbers == [PatientId("4711", "NORD"), PatientId("K-8", "SUED")]
-        await found.link(*numbers, "eva", confirmed=True)
+        await MatchDecisions(found).link(*numbers, "eva", confirmed=True)
         person = await found.person_of("1.3")
         result = await found.studies(person)
         assert {each.record[STUDY_UID][0] for each in result.matches} == {"1.1", "1.3"}

@@ -37,7 +37,7 @@ async def test_a_confirmed_prior_leaves_when_it_is_given_to_another_person_or_re
         sued = await mesh.member("Sued", nord)
         await nord.take_in(tmp_path / "n", {"1": file("1.1", "", ANNA)})
         await sued.take_in(tmp_path / "s", {n: file(f"1.{n}", "K-8", ANNA) for n in "23"})
-        await nord.service.patients.decide("1.1", "1.2", "eva", same=True)
+        await nord.service.match_decisions.decide("1.1", "1.2", "eva", same=True)
         assert await relations(nord, "1.1") == dict.fromkeys(("1.1", "1.2", "1.3"), "same")
         assert (await relations(sued, "1.2"))["1.1"] == "possible"
 
@@ -147,9 +147,8 @@ async def test_twins_of_different_sex_are_two_people_until_staff_link_these_two(
         boy, girl = born("Roth^Daniel", "20150305", "M"), born("Roth^Daniela", "20150305", "F")
         files = file("1.1", "7", boy), file("1.2", "7", girl), file("1.3", "8", boy)
         await nord.take_in(tmp_path / "n", dict(zip("123", files, strict=True)))
-        patients = nord.service.patients
-        await patients.decide("1.1", "1.3", "eva", same=True)
+        await nord.service.match_decisions.decide("1.1", "1.3", "eva", same=True)
         assert await relations(nord, "1.2") == {"1.1": "possible", "1.2": "same", "1.3": "possible"}
-        await patients.decide("1.1", "1.2", "eva", same=True)
+        await nord.service.match_decisions.decide("1.1", "1.2", "eva", same=True)
         assert (await relations(nord, "1.2"))["1.1"] == "same"
         assert (await relations(nord, "1.1"))["1.2"] == "same"

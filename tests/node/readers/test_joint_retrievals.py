@@ -289,7 +289,7 @@ async def test_a_study_with_an_outside_issuer_causes_a_warning_until_it_is_linke
     end = (await retrieve(three.west, "Muster-7", "")).end
     assert (end.status, end.comment, end.completed) == (0xB000, OTHER_ISSUER, 1)
     ids = PatientId("Muster-7", "WEST"), PatientId("Muster-7", "RIS")
-    await three.west.service.patients.link(*ids, "dora", confirmed=True)
+    await three.west.service.match_decisions.link(*ids, "dora", confirmed=True)
     assert len(await retrieved(three.west, "Muster-7", "")) == 2
 
 
@@ -337,7 +337,7 @@ async def test_linked_ids_are_one_patient(three):
     await receive(three.sued, image(STUDY, ("PatientName=Roth^Anna", ANNA[1]), "8", number=2))
     ids = PatientId("Muster-7", "WEST"), PatientId("8", "SUED")
     await look_up(three.west, "PatientName=Roth^Anna", ANNA[1])
-    await three.west.service.patients.link(*ids, "dora", confirmed=True)
+    await three.west.service.match_decisions.link(*ids, "dora", confirmed=True)
     assert await retrieved(three.west, "Muster-7", "WEST") == images(1, 2)
 
 

@@ -95,7 +95,7 @@ async def test_a_consent_under_a_reused_emergency_id_counts_for_no_other_patient
     consents = nord.service.consents
     await consents.give("E1")
     jane = StudyPatient("7", "NORD", "Roe^Jane", "")
-    await nord.service.patients.keep_decision(unknown, jane, "Eva", same=True, is_merge=True)
+    await nord.service.match_decisions.keep_decision(unknown, jane, "Eva", same=True, is_merge=True)
     await receive(nord, "1.2.3", "E1", PatientName=unknown.patient_name)
     assert await withheld(nord) == {FIRST, SECOND, "1.2.3"}
     assert not await consents.all()

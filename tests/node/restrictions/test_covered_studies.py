@@ -52,7 +52,7 @@ async def restored(node, folder):
 
 
 async def link(node, first, second):
-    await node.service.patients.link(first, second, "Eva", confirmed=True)
+    await node.service.match_decisions.link(first, second, "Eva", confirmed=True)
 
 
 async def test_linked_ids_are_covered_and_an_unlink_ends_nothing(tmp_path):
@@ -319,7 +319,7 @@ async def test_a_confirmed_study_without_patient_id_is_covered(tmp_path):
         for uid, number in ((FIRST, "7"), (SECOND, ""), ("1.2.3", "8"), ("1.2.4", "")):
             await receive(nord, uid, number)
         for uid in (FIRST, "1.2.3"):
-            await nord.service.patients.decide(uid, SECOND, "Eva", same=True)
+            await nord.service.match_decisions.decide(uid, SECOND, "Eva", same=True)
         view = await nord.service.restrictions.restrict("7")
         assert await withheld(nord) == {FIRST, SECOND, "1.2.3"}
         assert (view.studies, view.moved) == (3, ())

@@ -232,7 +232,7 @@ async def test_the_links_in_a_backup_do_not_bring_back_the_name_of_an_erased_pat
             tmp_path / "n", {"3": file("1.3", "3", ANNA), "4": file("1.4", "4", BELA)}
         )
         for pair in (("1.1", "1.3"), ("1.2", "1.4")):
-            await old.service.patients.decide(*pair, "Eva", same=True)
+            await old.service.match_decisions.decide(*pair, "Eva", same=True)
         await save(old, tmp_path / "backup")
         await old.service.erasures.erase("1.1", "requested", confirmed=True)
         new = await imported_after_joining_again(mesh, nord, old, tmp_path / "backup")

@@ -29,7 +29,7 @@ async def test_a_viewer_that_knows_only_the_patient_id_sees_one_person(tmp_path)
         files = {"2": file("1.2", "4711", BELA), "3": file("1.3", "K-8", ANNA)}
         await sued.take_in(tmp_path / "s", files)
         numbers = PatientId("4711", "NORD"), PatientId("K-8", "SUED")
-        await nord.service.patients.link(*numbers, "eva", confirmed=True)
+        await nord.service.match_decisions.link(*numbers, "eva", confirmed=True)
 
         async with web_client(nord.service, tmp_path) as web:
             by_number = {"search_filters": {"PatientID": "4711"}}

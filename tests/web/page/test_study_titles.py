@@ -20,5 +20,5 @@ async def test_a_study_with_two_patient_ids_has_a_title_once_staff_confirm_one_p
         node = await mesh.founder(issuer="NORD")
         await node.take_in(tmp_path / "files", files)
         assert not await own_study_titles(node.service, texts_in("en"), ["1.1"])
-        await node.service.patients.decide("1.2", "1.3", "staff", same=True)
+        await node.service.match_decisions.decide("1.2", "1.3", "staff", same=True)
         assert "1.1" in await own_study_titles(node.service, texts_in("en"), ["1.1"])

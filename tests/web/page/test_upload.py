@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 import pydicom
 import pytest
 
+from meshpacs.common.patient_id import parse_patient_id
 from meshpacs.node.outgoing.gate import OtherMember
-from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.node.patients.person import record_of
 from meshpacs.query.merge import Match
 from meshpacs.query.same_person import Demographics

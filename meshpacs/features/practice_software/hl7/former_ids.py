@@ -104,7 +104,7 @@ async def _link(node: NodeService, pairs: Collection[tuple[StudyPatient, StudyPa
     if not patients.own_issuer or len(patients.links.all()) >= MAX_LINKS:
         return False
     links = [NewDecision(one, other, acting_user().name, same=True) for one, other in pairs]
-    return not any(await patients.add_decisions(links))
+    return not any(await node.match_decisions.add_decisions(links))
 
 
 def _with_issuers(node: NodeService, patient: StudyPatient) -> list[StudyPatient]:

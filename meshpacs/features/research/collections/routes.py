@@ -2,9 +2,9 @@
 
 from typing import Literal
 
+from meshpacs.common.patient_id import parse_patient_id
 from meshpacs.features.research.collections.collections import Collections
 from meshpacs.node.core.routes import Routes
-from meshpacs.node.patients.patients import parse_patient_id
 
 ROUTES = Routes()
 

@@ -78,7 +78,7 @@ class PatientViews(Views):
         other = _patient_id_in(form)
         form.check([known for known in self._decided(person) if known.number == other.number])
         by = caller_of(request).name
-        await self._patients.link(person.numbers[0], other, by, confirmed=True)
+        await self._node.match_decisions.link(person.numbers[0], other, by, confirmed=True)
         return done(request, _path(request), "timeline.confirmed")
 
     @post("/patients/{study}/unlink", UserRole.STAFF)

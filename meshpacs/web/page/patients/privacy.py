@@ -7,7 +7,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault, MeshError
-from meshpacs.common.patient_id import PatientId
+from meshpacs.common.patient_id import PatientId, parse_patient_id
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import (
     STUDY_INSTANCE_UID,
@@ -22,7 +22,6 @@ from meshpacs.node.corrections.findings import move_findings
 from meshpacs.node.corrections.moves import new_study_for
 from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
-from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.query.delivery import is_uid

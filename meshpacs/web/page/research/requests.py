@@ -6,9 +6,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.patient_id import parse_patient_id
 from meshpacs.features.research.collections.collection_archive import Collection
 from meshpacs.features.research.collections.views import OwnPartView
-from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.web.page.forms import invalid_form, read_form
 from meshpacs.web.page.research.review import table_download
 from meshpacs.web.page.view_base import Effect, Views, done, get, post, redirect

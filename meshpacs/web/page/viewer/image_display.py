@@ -18,8 +18,8 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.limits import MAX_KEPT_VALUES
+from meshpacs.common.patient_id import parse_patient_id
 from meshpacs.dataset.attributes import tag_of
-from meshpacs.node.patients.patients import parse_patient_id
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.merge import Match

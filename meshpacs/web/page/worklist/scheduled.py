@@ -234,11 +234,11 @@ class ScheduledViews(Views):
         day = day_in(asked.get("day", ""))
         back = f"/scheduled?day={day}&start={_start_in(asked)}#{key_of(step)}"
         if "undo" in form:
-            await self._node.patients.undo_rejection(study, form["undo"], by)
+            await self._node.match_decisions.undo_rejection(study, form["undo"], by)
         else:
             person = self._node.patients.scheduled_person(study)
             other, same = await decision_in(form, self._node.patients, person)
-            await self._node.patients.decide_scheduled(study, other, by, same=same)
+            await self._node.match_decisions.decide_scheduled(study, other, by, same=same)
             if not same:
                 rejected = await self._node.patients.person_of(other)
                 patients = patient_in(study.record), rejected.patient

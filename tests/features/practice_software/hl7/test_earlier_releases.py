@@ -162,7 +162,7 @@ async def test_a_message_overrules_no_decision_of_staff(clinic, decision):
         await clinic.accept(order(pid=TWO_IDS))
         await clinic.node.linked_patients.unlink(PatientId("E9", ""), "staff")
     else:
-        await patients.decide("1.1", "1.2", "staff", same=False)
+        await clinic.node.match_decisions.decide("1.1", "1.2", "staff", same=False)
     await clinic.accept(order("NW", "P2", pid=TWO_IDS))
     assert (patients.links.all(), await clinic.store.proposals()) == ((), [])
 

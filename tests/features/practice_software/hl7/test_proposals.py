@@ -345,7 +345,7 @@ async def test_a_decision_follows_a_new_id_and_name_until_the_undo(clinic, event
     await clinic.accept(order("NW", "P1", "ZDS|1.1"))
     await clinic.add_study()
     await clinic.add_study("1.2", "K-8", BELA | {"IssuerOfPatientID": "CD"}, "B1")
-    await patients.decide("1.1", "1.2", "Eva", same=same)
+    await clinic.node.match_decisions.decide("1.1", "1.2", "Eva", same=same)
     before = patients.links.all(), patients.links.rejected()
     await clinic.accept(change(event))
     await confirm(clinic)
@@ -358,7 +358,7 @@ async def test_a_merge_of_0_5_0_changes_no_study_and_its_survivor_can_be_merged(
     await clinic.add_study()
     old = await patient(clinic)
     survivor = replace(old, number="9")
-    await clinic.node.patients.keep_decision(old, survivor, "Eva", same=True, is_merge=True)
+    await clinic.node.match_decisions.keep_decision(old, survivor, "Eva", same=True, is_merge=True)
     assert await derived(clinic) == []
     await clinic.accept(change(pid=ANNA.replace("4711", "10"), former="9"))
     await confirm(clinic)
@@ -395,7 +395,7 @@ async def test_merges_rejections_and_dismissals_survive_a_restore(clinic, tmp_pa
     await waiting.dismiss(clinic.node, [(await derived(clinic))[0].name])
     await clinic.accept(change())
     await confirm(clinic)
-    await clinic.node.patients.decide("1.2", "1.3", "Eva", same=False)
+    await clinic.node.match_decisions.decide("1.2", "1.3", "Eva", same=False)
     decided = clinic.node.patient_links.all(), clinic.node.patient_links.rejected()
 
     async def nothing_waits():

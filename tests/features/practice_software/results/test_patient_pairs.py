@@ -51,7 +51,7 @@ async def test_a_result_waits_if_staff_say_that_a_twin_has_its_id(tmp_path, name
         await practice.listen()
         await practice.store("1.1", StudyDate="20190101")
         await practice.store("1.2", StudyDate="20190101", PatientName=name)
-        await practice.node.service.patients.decide("1.1", "1.2", "dora", same=False)
+        await practice.node.service.match_decisions.decide("1.1", "1.2", "dora", same=False)
         await practice.store("1.3", StudyDate=today(), PatientName=name)
         assert (await practice.settle(), practice.messages) == (["refused"], [])
 
@@ -77,7 +77,7 @@ async def test_confirming_a_nickname_sends_its_result(tmp_path):
         await practice.store("1.1", StudyDate="20190101")
         await practice.store("1.2", StudyDate=today(), PatientName="Müller^Evchen")
         assert await practice.settle() == ["refused"]
-        await practice.node.service.patients.decide("1.1", "1.2", "dora", same=True)
+        await practice.node.service.match_decisions.decide("1.1", "1.2", "dora", same=True)
         assert (await practice.settle(), len(practice.messages)) == ([], 1)
 
 

@@ -57,7 +57,7 @@ async def test_a_study_with_two_patient_ids_is_neither_eligible_nor_published(no
     await store(north, ct(1, "A"), ct(1, "B", series=2), ct(2, "A"), ct(3, "B"))
     others = ["1.2.826.0.1.2", "1.2.826.0.1.3"]
     if is_one_person:
-        await north.service.patients.decide(*others, "staff", same=True)
+        await north.service.match_decisions.decide(*others, "staff", same=True)
     assert [*north.service.collections.sources.cohorts.eligible([STUDY, *others])] == others
     with pytest.raises(LocalFault, match="a pseudonym needs one identity"):
         await north.service.publishing.outline(STUDY)

@@ -116,7 +116,7 @@ async def test_a_patient_has_one_pseudonym_in_a_collection_and_two_people_have_t
     north, south = asked.north, asked.south
     await store(south, ct(4, "A", IssuerOfPatientID="NORTH"))
     await store(north, ct(5, "A", PatientName="Other^Otto", PatientBirthDate="19990909"))
-    await north.service.patients.link(
+    await north.service.match_decisions.link(
         PatientId("ID77B", "NORTH"), PatientId("ID77C", "SOUTH"), "eva", confirmed=True
     )
     await asked.ask("second", ["North"])
