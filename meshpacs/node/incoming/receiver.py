@@ -81,6 +81,7 @@ class InstanceReceiver:
         self._study_uid = study_uid
         self._admit = admit
         self._commit = commit
+        """For a C-STORE, this leads to `Additions.commit`; see `NodeService.receive_instance`."""
         self._buffer: memoryview | None = None
         self._filled = 0
         """Bytes in the buffer."""

@@ -57,6 +57,7 @@ class PathMonitor(Component):
         self._survey_s = inf
         """When a suspected split is checked, in trio's clock."""
         self.worker = Worker("path_monitor", self._step, POLL_S, delay_s=POLL_S)
+        # Set late: a dropout calls for a probe, and a probe needs what is known of the members.
         self._members.on_dropout = self._prober.on_lost = self._suspect
 
     def note_failed_transfer(self, node: NodeId) -> None:
