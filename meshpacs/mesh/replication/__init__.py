@@ -32,7 +32,7 @@ Read in this order:
 
 1. `lease_table.py`: the rules for which copies count, and for removing one.
 2. `policy.py`: how many copies a study gets, and which members hold them.
-3. `offer_table.py`: how a missing copy is offered, accepted and leased.
+3. `own_offers.py` and `accepted_offers.py`: how a missing copy is offered, accepted and leased.
 4. `exchange.py`: the conversations in which leases are renewed and copies released.
 5. `demand_table.py`: how uses raise the number of copies, and whose leases end again.
 6. `always_on.py` and `move_table.py`: how the youngest studies get the always-on space.

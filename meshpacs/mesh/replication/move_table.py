@@ -24,7 +24,7 @@ from meshpacs.mesh.replication.displaced_copies import DisplacedCopies
 from meshpacs.mesh.replication.exchange import Conversation
 from meshpacs.mesh.replication.lease_schema import COUNTS, listed
 from meshpacs.mesh.replication.lease_table import LeaseTable, StudyHolders
-from meshpacs.mesh.replication.offer_table import OfferTable
+from meshpacs.mesh.replication.own_offers import OwnOffers
 from meshpacs.mesh.replication.placement import Candidate, is_always_on
 from meshpacs.mesh.replication.policy import POLICY, Policy
 
@@ -69,7 +69,7 @@ class MoveTable:
         con: sqlite3.Connection,
         node: NodeId,
         table: LeaseTable,
-        offers: OfferTable,
+        offers: OwnOffers,
         demand: DemandTable,
         policy: Policy = POLICY,
         *,
@@ -147,7 +147,7 @@ class MoveTable:
     ) -> dict[NodeId, tuple[StudyHolders, ...]]:
         """Return the studies to offer to each member now. Nothing moves while a copy is owed.
 
-        Call it after `end_moves` and `OfferTable.plan_offers`. `hours` has the usual hours of this
+        Call it after `end_moves` and `OwnOffers.plan_offers`. `hours` has the usual hours of this
         node, and of the members that can end surplus leases; only their copies move.
         """
         if not self._is_on or self._offers.is_copying_owed():

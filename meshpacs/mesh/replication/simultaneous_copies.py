@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from meshpacs.common.ids import NodeId
-from meshpacs.mesh.replication.offer_table import AcceptedStudy
+from meshpacs.mesh.replication.accepted_offers import AcceptedStudy
 
 COPIES_AT_ONCE = 4
 """Studies that are copied at the same time, so that small ones do not wait for round trips."""

@@ -298,7 +298,7 @@ class ArchiveWatcher:
             # One of our studies is new or has changed, or a holder has become an owner.
             store.table.hold_own(study, now_s, erased=now.erased)
             if copy is not None and not is_listed_as_own:
-                store.offers.count_kept()  # it no longer takes space that is offered to others
+                store.accepted.count_kept()  # it no longer takes space that is offered to others
         elif copy is not None and study.instances < copy.instances and not copy.leaving:
             # A copy for another owner has shrunk, so its lease must name the smaller version.
             store.table.hold_copy(replace(study, origin=copy.origin), (), now_s)

@@ -27,9 +27,9 @@ from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_plan import WINDOW_BYTES
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.protocol.messages import LeasedStudy, OfferAnswer, Space
+from meshpacs.mesh.replication.accepted_offers import AcceptedStudy
 from meshpacs.mesh.replication.exchange import report_copies
 from meshpacs.mesh.replication.lease_table import StudyHolders
-from meshpacs.mesh.replication.offer_table import AcceptedStudy
 from meshpacs.mesh.replication.simultaneous_copies import MAX_RUNNING, may_begin
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.missed_members import MissedMembers
@@ -91,7 +91,7 @@ class CopyMaker(Component):
 
         It never offers more than the disk has.
         """
-        offers = self._store.offers
+        offers = self._store.accepted
         used, coming = await self._store.do(lambda _: (offers.held_bytes(), offers.coming_bytes()))
         free = await self._context.executor.read(self._free_bytes)
         if free is None:
@@ -141,14 +141,14 @@ class CopyMaker(Component):
             fetched = {
                 uid
                 for uid in here
-                if store.own_copy(uid) is None and store.offers.accepted(uid) is None
+                if store.own_copy(uid) is None and store.accepted.get(uid) is None
             }
-            answers = store.offers.answer_offers(offerer, offers, offered_bytes, now_s, refused)
+            answers = store.accepted.answer_offers(offerer, offers, offered_bytes, now_s, refused)
             for uid, offer, answer in zip(uids, offers, answers, strict=True):
                 if answer is OfferAnswer.ACCEPTED and uid in fetched:
                     store.note_fetched(uid)
                 elif answer is OfferAnswer.HELD and offer in unsigned:
-                    store.offers.accept(offer, offerer, 0, now_s)  # a second owner's manifest
+                    store.accepted.accept(offer, offerer, 0, now_s)  # a second owner's manifest
             return answers
 
         answers = await self._store.call(accept)
@@ -181,7 +181,7 @@ class CopyMaker(Component):
                 held = self._store.own_copy(uid) is not None
                 if (
                     held
-                    or self._store.offers.accepted(uid) is not None
+                    or self._store.accepted.get(uid) is not None
                     or self._store.is_deleted(uid)
                     or self._store.is_removed(uid)
                 ):
@@ -192,12 +192,12 @@ class CopyMaker(Component):
     async def _note_returns(self) -> None:
         """End the pauses of failed copies whose holder is heard again or has a new control link."""
         for peer in self._missed.take_heard():
-            await self._store.call(self._store.offers.forget_failures, peer)
+            await self._store.call(self._store.accepted.forget_failures, peer)
         for peer in self._context.other_archives():
             link = self._context.connections.control(peer)
             if link is not None and link.ready_s != self._linked_s.get(peer):
                 self._linked_s[peer] = link.ready_s
-                await self._store.call(self._store.offers.forget_failures, peer)
+                await self._store.call(self._store.accepted.forget_failures, peer)
 
     async def _start_copies(self) -> None:
         """Start the copies that are due."""
@@ -206,7 +206,7 @@ class CopyMaker(Component):
             return
         await self._note_returns()
         now_s = self._context.clock.wall_s()
-        for accepted in await self._store.call(self._store.offers.due_copies, now_s):
+        for accepted in await self._store.call(self._store.accepted.due_copies, now_s):
             uid = accepted.study.study_uid
             if uid not in self._running and self._may_begin(accepted) and not self._is_stopping:
                 self._running[uid] = _RunningCopy(accepted.offerer)
@@ -254,7 +254,7 @@ class CopyMaker(Component):
         self._running[uid] = _RunningCopy(offerer)
         try:
             (answer,) = await self.answer_offers(offerer, [offer])
-            accepted = await self._store.call(self._store.offers.accepted, uid)
+            accepted = await self._store.call(self._store.accepted.get, uid)
             if answer is OfferAnswer.ACCEPTED and accepted is not None:
                 await self._fetch_and_lease(accepted, [offerer], links, from_disk=True)
             return answer
@@ -284,7 +284,7 @@ class CopyMaker(Component):
         def note(held: LeasedStudy = held) -> bool:
             if self._store.is_removed(study.study_uid):
                 return False
-            self._store.offers.copy_made(accepted, held, now_s)
+            self._store.accepted.copy_made(accepted, held, now_s)
             return True
 
         if not await self._store.call(note):
@@ -295,7 +295,7 @@ class CopyMaker(Component):
 
     async def _reserve(self, study_uid: str, size: int) -> None:
         offered_bytes = (await self.space()).offered_bytes
-        if not await self._store.call(self._store.offers.reserve, study_uid, size, offered_bytes):
+        if not await self._store.call(self._store.accepted.reserve, study_uid, size, offered_bytes):
             raise OfferedSpaceUsed("Its {n} MiB exceed the space for other clinics.").format(
                 n=size // MIB
             )
@@ -322,9 +322,9 @@ class CopyMaker(Component):
 
         def note() -> bool:
             if isinstance(fault, DiskFull | OfferedSpaceUsed):
-                self._store.offers.drop_accepted(uid)  # the next offer is then refused
+                self._store.accepted.drop_accepted(uid)  # the next offer is then refused
                 return True
-            return self._store.offers.copy_failed(accepted, now_s)
+            return self._store.accepted.copy_failed(accepted, now_s)
 
         if await self._store.call(note):
             self._offerers.pop(uid, None)

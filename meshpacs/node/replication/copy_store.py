@@ -14,10 +14,11 @@ import msgspec
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.protocol.messages import Space
+from meshpacs.mesh.replication.accepted_offers import AcceptedOffers
 from meshpacs.mesh.replication.demand_table import DemandTable
 from meshpacs.mesh.replication.lease_table import LeaseTable
 from meshpacs.mesh.replication.move_table import MoveTable
-from meshpacs.mesh.replication.offer_table import OfferTable
+from meshpacs.mesh.replication.own_offers import OwnOffers
 from meshpacs.mesh.replication.policy import POLICY, Policy
 from meshpacs.mesh.replication.shared_studies import SharedStudies
 from meshpacs.node.core.config import Config
@@ -114,7 +115,8 @@ class CopyStore(SqliteStore):
         self.policy = policy
         self.has_own_policy = policy is not POLICY
         self.table = LeaseTable(con, node, least, started_s)
-        self.offers = OfferTable(con, node, self.table, policy)
+        self.offers = OwnOffers(con, node, self.table, policy)
+        self.accepted = AcceptedOffers(con, node, self.table, self.offers)
         self.demand = DemandTable(con, node, self.table, policy)
         most_asked = ASKED_AT_ONCE if self.has_own_policy else inf
         self.moves = MoveTable(
@@ -287,7 +289,7 @@ class CopyStore(SqliteStore):
         coordinator = self.forget_own(study_uid, declined=True, cached_at=holders or ())
         if holders is not None and not holders:
             self.table.forget_study(study_uid)
-        self.offers.drop_accepted(study_uid)
+        self.accepted.drop_accepted(study_uid)
         self._con.execute("INSERT OR IGNORE INTO deleted VALUES (?)", (study_uid,))
         self._con.execute("DELETE FROM fetched WHERE study_uid = ?", (study_uid,))
         return coordinator
@@ -300,7 +302,7 @@ class CopyStore(SqliteStore):
     def forget_study(self, study_uid: str) -> None:
         """Stop holding, offering and accepting a study, unless somebody stores it again."""
         self.table.forget_study(study_uid)
-        self.offers.drop_accepted(study_uid)
+        self.accepted.drop_accepted(study_uid)
         self._con.execute("DELETE FROM offers WHERE study_uid = ?", (study_uid,))
 
     def is_deleted(self, study_uid: str) -> bool:

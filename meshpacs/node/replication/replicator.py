@@ -455,7 +455,7 @@ class Replicator:
         """The sizes of the leased copies for other clinics, and of the cache."""
         if (parts := self._parts) is None:
             return 0, 0
-        offers = parts.store.offers
+        offers = parts.store.accepted
         held = await parts.store.do(lambda _: offers.held_bytes() - offers.coming_bytes())
         return held, (await parts.cache.view()).bytes
 

@@ -64,8 +64,8 @@ class Takeover(Component):
 
         def note() -> None:
             if self._store.table.set_owners(successors, allowed):
-                self._store.offers.count_kept()
-                self._store.offers.drop_excluded()
+                self._store.accepted.count_kept()
+                self._store.accepted.drop_excluded()
                 self._changes += 1
 
         if (successors, allowed) != self._owners:
@@ -94,7 +94,7 @@ class Takeover(Component):
         archive = self._context.archive
 
         def is_unknown(uid: str) -> bool:
-            return not store.knows(uid) and store.offers.accepted(uid) is None
+            return not store.knows(uid) and store.accepted.get(uid) is None
 
         def read(unknown: Sequence[str]) -> list[LeasedStudy]:
             found = []

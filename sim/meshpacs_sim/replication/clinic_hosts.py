@@ -9,9 +9,9 @@ from typing import Protocol
 
 from meshpacs.common.ids import DAY_S, HOUR_S, NodeId
 from meshpacs.mesh.protocol.messages import AskSpace, Message, Promises, Space
+from meshpacs.mesh.replication.accepted_offers import AcceptedStudy
 from meshpacs.mesh.replication.lease_table import StudyHolders
 from meshpacs.mesh.replication.lru import IN_USE_S
-from meshpacs.mesh.replication.offer_table import AcceptedStudy
 from meshpacs.mesh.replication.placement import NEARLY_FULL, Candidate
 from meshpacs.mesh.replication.presence import Attendance, OwnHours, count_hour
 from meshpacs.mesh.replication.simultaneous_copies import may_begin
@@ -224,14 +224,14 @@ class Clinic(UsingHost):
 
     def _begin_copies(self) -> Task:
         """Begin to copy accepted studies. One that is in the cache gets its lease at once."""
-        for accepted in self.offers.due_copies(self.now_s):
+        for accepted in self.accepted.due_copies(self.now_s):
             uid = accepted.study.study_uid
             if uid in self.copying:
                 continue
             if uid in self.disk.archive:
                 yield from self.copied(accepted)
             elif self._may_begin(accepted) and not self._mesh.copy(self, accepted):
-                self.offers.copy_failed(accepted, self.now_s)
+                self.accepted.copy_failed(accepted, self.now_s)
 
     def _may_begin(self, accepted: AcceptedStudy) -> bool:
         return may_begin(accepted, self.copying.values(), node=self.node, least=self.table.least)

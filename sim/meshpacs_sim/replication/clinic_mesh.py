@@ -15,7 +15,7 @@ import numpy as np
 
 from meshpacs.common.ids import HOUR_S, SECOND, Micros, NodeId
 from meshpacs.mesh.protocol.messages import Message, Promises
-from meshpacs.mesh.replication.offer_table import AcceptedStudy
+from meshpacs.mesh.replication.accepted_offers import AcceptedStudy
 from meshpacs.mesh.replication.presence import Attendance
 from meshpacs_sim.churn.models import HOUR, MINUTE
 from meshpacs_sim.replication.calendar import LEARNING_DAYS, Calendar

@@ -29,8 +29,9 @@ from meshpacs.mesh.protocol.messages import (
 )
 from meshpacs.mesh.protocol.prng import Draws
 from meshpacs.mesh.replication import exchange
+from meshpacs.mesh.replication.accepted_offers import AcceptedOffers, AcceptedStudy
 from meshpacs.mesh.replication.lease_table import LeaseTable, StudyHolders
-from meshpacs.mesh.replication.offer_table import AcceptedStudy, OfferTable
+from meshpacs.mesh.replication.own_offers import OwnOffers
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.mesh.replication.presence import ALWAYS, Attendance, count_hour
@@ -146,7 +147,8 @@ class CopyHost:
         """Studies that a user has deleted here."""
         self.spaces: dict[NodeId, Space] = {}
         self.table: LeaseTable
-        self.offers: OfferTable
+        self.offers: OwnOffers
+        self.accepted: AcceptedOffers
         self.shared: SharedStudies
 
     @property
@@ -160,7 +162,8 @@ class CopyHost:
         self.started_s = self.world.now_s
         self.spaces = {}
         self.table = LeaseTable(self.disk.con, self.node, self.world.least, self.now_s)
-        self.offers = OfferTable(self.disk.con, self.node, self.table, self.world.policy)
+        self.offers = OwnOffers(self.disk.con, self.node, self.table, self.world.policy)
+        self.accepted = AcceptedOffers(self.disk.con, self.node, self.table, self.offers)
         self.shared = SharedStudies(self.disk.con, self.node, self.table)
         self.compare_archive()
         self.offers.repeat_offers()
@@ -227,7 +230,7 @@ class CopyHost:
             case OfferCopies(studies):
                 refused = dict.fromkeys(self.disk.removals, OfferAnswer.NO_SPACE)
                 return OfferAnswers(
-                    self.offers.answer_offers(
+                    self.accepted.answer_offers(
                         asker.node, studies, self.space_bytes, self.now_s, refused
                     )
                 )
@@ -237,7 +240,7 @@ class CopyHost:
 
     def space(self) -> Space:
         """The space that this node reports to others."""
-        used = self.offers.held_bytes() + self.offers.awaited_bytes(self.now_s)
+        used = self.accepted.held_bytes() + self.accepted.awaited_bytes(self.now_s)
         return Space(self.space_bytes, used)
 
     def converse(self, peer: "CopyHost", steps: exchange.Conversation) -> Task:
@@ -356,13 +359,13 @@ class CopyHost:
 
     def _copy(self) -> Task:
         """Copy the accepted studies."""
-        for accepted in self.offers.next_accepted(8, self.now_s):
+        for accepted in self.accepted.next_accepted(8, self.now_s):
             yield from self._fetch(accepted)
             uid = accepted.study.study_uid
             pretends = self.lying and uid not in self.disk.owned
             incomplete = self.disk.archive.get(uid, 0) < accepted.study.instances and not pretends
             if incomplete or uid in self.disk.removals:
-                self.offers.copy_failed(accepted, self.now_s)
+                self.accepted.copy_failed(accepted, self.now_s)
             else:
                 yield from self._lease(accepted)
 
@@ -372,7 +375,7 @@ class CopyHost:
         uid = held.study_uid
         if uid in self.disk.archive:
             held = leased_study(uid, held.origin, self.disk.archive[uid])
-        self.offers.copy_made(accepted, held, self.now_s)
+        self.accepted.copy_made(accepted, held, self.now_s)
         yield
         if accepted.offerer != self.node:
             yield from self.report(self.world.by_node[accepted.offerer], [uid])
@@ -391,7 +394,7 @@ class CopyHost:
                 instances >= known
                 and not self.is_erased(uid, instances)
                 and (not self.lying or uid in self.disk.owned)
-                and self.offers.reserve(uid, size, self.space_bytes)
+                and self.accepted.reserve(uid, size, self.space_bytes)
             ):
                 self.disk.archive[uid] = instances  # visible only when it is complete
 
@@ -406,7 +409,7 @@ class CopyHost:
     def _make_space(self) -> Task:
         """Remove copies if more space is used than offered."""
         self.table.forget_lost(self.now_s)
-        self.table.make_space(self.offers.held_bytes() - self.space_bytes)
+        self.table.make_space(self.accepted.held_bytes() - self.space_bytes)
         yield
         for node, uids in self.table.releasable(self.now_s).items():
             released: list[str] = []

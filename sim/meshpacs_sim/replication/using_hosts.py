@@ -186,7 +186,7 @@ class UsingHost(CopyHost):
             uid in self.disk.archive
             and uid not in self.disk.owned
             and not self.table.held([uid])
-            and self.offers.accepted(uid) is None
+            and self.accepted.get(uid) is None
         )
 
     def trim_cache(self) -> Task:

@@ -171,7 +171,7 @@ class ErasingHost(CopyHost):
                 hidden[uid] = max(hidden.get(uid, 0), disk.archive.pop(uid))
                 yield
                 self.table.forget_study(uid)
-                self.offers.drop_accepted(uid)
+                self.accepted.drop_accepted(uid)
         for uid in sorted(hidden):
             study = study_digest(KEY, uid)
             is_current = self._is_current

@@ -7,7 +7,7 @@ from meshpacs.common.limits import MAX_RETRIEVALS_PER_DAY
 from meshpacs.mesh.protocol.messages import DifferingGroups
 from meshpacs.mesh.replication.demand_table import DemandTable
 from meshpacs.mesh.replication.exchange import renew_leases
-from meshpacs.mesh.replication.offer_table import OfferTable
+from meshpacs.mesh.replication.own_offers import OwnOffers
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.presence import ALWAYS
 from tests.mesh.replication.mesh_of_tables import DAY, EAST, NORTH, NOW, SOUTH, WEST, Members, study
@@ -83,7 +83,7 @@ def test_a_holder_decides_only_once_it_coordinates(members):
 
 
 def offered_to(members, partners, others=()):
-    offers = OfferTable(members[NORTH]._con, NORTH, members[NORTH])
+    offers = OwnOffers(members[NORTH]._con, NORTH, members[NORTH])
     some = [[Candidate(one, ALWAYS, 10**9, 0) for one in each] for each in (partners, others)]
     return list(offers.plan_offers(some[0], HOURS, NOW, some[1]))
 

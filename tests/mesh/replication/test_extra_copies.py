@@ -3,9 +3,10 @@
 import pytest
 
 from meshpacs.mesh.protocol.messages import OfferAnswer, Space
+from meshpacs.mesh.replication.accepted_offers import AWAITED_S, AcceptedOffers
 from meshpacs.mesh.replication.demand_table import DemandTable
 from meshpacs.mesh.replication.extra_copies import KEPT_UP_TO, PLACED_UP_TO
-from meshpacs.mesh.replication.offer_table import AWAITED_S, REFUSED_S, OfferTable
+from meshpacs.mesh.replication.own_offers import REFUSED_S, OwnOffers
 from meshpacs.mesh.replication.placement import Candidate
 from meshpacs.mesh.replication.policy import POLICY, Policy
 from meshpacs.mesh.replication.presence import ALWAYS
@@ -46,7 +47,11 @@ def coordinator(members, spaces, policy=POLICY):
 
 
 def offers_at(members, node):
-    return OfferTable(members[node]._con, node, members[node])
+    return OwnOffers(members[node]._con, node, members[node])
+
+
+def accepted_at(members, node):
+    return AcceptedOffers(members[node]._con, node, members[node], offers_at(members, node))
 
 
 def plan(offers, used, now_s=NOW):
@@ -154,7 +159,7 @@ def test_a_large_study_of_one_clinic_displaces_the_extra_copy_of_another():
     members, large = mesh(OLD), study("1.2.9", WEST, instances=99)
     members[WEST].hold_own(large, NOW)
     assert plan(offers_at(members, WEST), {SOUTH: OLD.bytes}) == {SOUTH: [large.study_uid]}
-    south, offer = offers_at(members, SOUTH), [(large, (WEST,))]
+    south, offer = accepted_at(members, SOUTH), [(large, (WEST,))]
     assert south.answer_offers(WEST, offer, OFFERED, NOW) == (OfferAnswer.NO_SPACE,)
     space = Space(OFFERED, south.held_bytes() + south.awaited_bytes(NOW))
     assert ending(coordinator(members, {SOUTH: space})) == {SOUTH: (OLD.study_uid,)}
@@ -165,7 +170,7 @@ def test_a_large_study_of_one_clinic_displaces_the_extra_copy_of_another():
 
 @pytest.mark.parametrize(("holders", "claimed"), [((SOUTH, EAST), 99 * MB), ((SOUTH,), 0)])
 def test_space_is_claimed_for_some_days_and_only_if_extra_copies_are_in_the_way(holders, claimed):
-    south = offers_at(mesh(OLD, holders=holders), SOUTH)
+    south = accepted_at(mesh(OLD, holders=holders), SOUTH)
     for instances in (99, 98, 101):
         south.answer_offers(WEST, [(study("1.2.9", WEST, instances), (WEST,))], OFFERED, NOW)
     assert south.awaited_bytes(NOW + AWAITED_S) == claimed

@@ -4,7 +4,7 @@ import pytest
 
 from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import LeasedStudy
-from meshpacs.mesh.replication.offer_table import AcceptedStudy
+from meshpacs.mesh.replication.accepted_offers import AcceptedStudy
 from meshpacs.mesh.replication.simultaneous_copies import may_begin
 
 HERE, NORTH, SOUTH = (NodeId(bytes([number]) * 32) for number in range(3))

@@ -94,7 +94,7 @@ async def test_the_cache_yields_the_space_that_keeps_extra_copies(
     await carl.use()
     await trio.sleep(SETTLED_S)
     carl.settings.copies_space_gib = 1
-    monkeypatch.setattr(carl.parts.store.offers, "held_bytes", lambda: 4000)
+    monkeypatch.setattr(carl.parts.store.accepted, "held_bytes", lambda: 4000)
     monkeypatch.setattr(carl.parts.store, "has_extra_copies", lambda: has_extra)
     leave_free(carl, monkeypatch, CACHE_YIELDS_BYTES + 999)
     await trio.sleep(SETTLED_S)

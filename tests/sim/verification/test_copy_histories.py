@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from meshpacs.mesh.replication import lease_rows, placement
+from meshpacs.mesh.replication.accepted_offers import AcceptedOffers
 from meshpacs.mesh.replication.lease_table import LeaseTable
-from meshpacs.mesh.replication.offer_table import OfferTable
 from meshpacs_sim import __main__ as command
 from meshpacs_sim.verification.copy_histories import FAULTS, run_copy_history
 from meshpacs_sim.verification.copy_rules import BrokenRule
@@ -46,7 +46,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         0,
     ),
     "a copy is leased before it is complete": (
-        OfferTable,
+        AcceptedOffers,
         "copy_failed",
         "wait_s = ",
         "self.copy_made(failed, failed.study, now_s)\n    wait_s = ",
@@ -118,7 +118,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
         5,
     ),
     "an older state is reported as held": (
-        OfferTable,
+        AcceptedOffers,
         "answer_offers",
         "copy == (study.root, 0)",
         "copy is not None",
