@@ -20,7 +20,8 @@ from meshpacs.operation.health import health_sharing
 from meshpacs.operation.health.clinic_findings import Clinic, KnownHealth, clinics_view
 from meshpacs.operation.health.clinic_views import ClinicsView, ReportState
 from meshpacs.operation.health.health_reporter import HealthReporter
-from meshpacs.operation.health.member_monitor import ANSWER_S, MemberMonitor
+from meshpacs.operation.health.member_checks import ANSWER_S
+from meshpacs.operation.health.member_monitor import MemberMonitor
 from meshpacs.operation.health.status_reporter import StatusReporter
 from meshpacs.operation.health.verdicts import ABSENT
 from meshpacs.operation.health.views import PeerState, PeerView, Verdict

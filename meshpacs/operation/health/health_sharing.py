@@ -28,7 +28,8 @@ from meshpacs.node.core.config import ALL_MEMBERS, AUTO, FOUNDERS
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
 from meshpacs.operation.health.health_reporter import HealthReporter
-from meshpacs.operation.health.member_monitor import ANSWER_S, MemberMonitor
+from meshpacs.operation.health.member_checks import ANSWER_S
+from meshpacs.operation.health.member_monitor import MemberMonitor
 from meshpacs.operation.health.verdicts import ABSENT
 
 FOUNDER_CONTEXT = b"meshpacs/health/1"

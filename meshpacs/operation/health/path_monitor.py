@@ -17,7 +17,8 @@ from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import Condition
 from meshpacs.node.core.context import NodeContext
-from meshpacs.operation.health.member_monitor import ANSWER_S, RECHECK_S, MemberMonitor
+from meshpacs.operation.health.member_checks import ANSWER_S
+from meshpacs.operation.health.member_monitor import RECHECK_S, MemberMonitor
 from meshpacs.operation.health.overlay import Groups, split_groups
 from meshpacs.operation.health.path_probe import Path, PathProber
 from meshpacs.operation.health.verdicts import ABSENT, Blockage, Observation
@@ -58,7 +59,7 @@ class PathMonitor(Component):
         """When a suspected split is checked, in trio's clock."""
         self.worker = Worker("path_monitor", self._step, POLL_S, delay_s=POLL_S)
         # Set late: a dropout calls for a probe, and a probe needs what is known of the members.
-        self._members.on_dropout = self._prober.on_lost = self._suspect
+        self._members.conditions.on_dropout = self._prober.on_lost = self._suspect
 
     def note_failed_transfer(self, node: NodeId) -> None:
         """Count a transfer that has failed, and find out why."""

@@ -5,15 +5,24 @@ import trio
 
 from meshpacs.mesh.protocol.messages import AskEcho, Echo
 from meshpacs.mesh.transport.link import Link
-from meshpacs.operation.health import member_monitor, path_monitor, path_probe
+from meshpacs.operation.health import (
+    member_conditions,
+    member_monitor,
+    member_records,
+    path_monitor,
+    path_probe,
+)
 from meshpacs.operation.health.views import PeerState
 from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)
 def quick_checks(monkeypatch):
-    for name in ("POLL_S", "SOON_S", "SWEEP_S", "PAUSE_S"):
+    monkeypatch.setattr(member_conditions, "POLL_S", 0.1)
+    for name in ("POLL_S", "SWEEP_S"):
         monkeypatch.setattr(member_monitor, name, 0.1)
+    for name in ("SOON_S", "PAUSE_S"):
+        monkeypatch.setattr(member_records, name, 0.1)
     for name in ("POLL_S", "PAUSE_S"):
         monkeypatch.setattr(path_monitor, name, 0.1)
 

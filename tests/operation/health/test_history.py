@@ -140,10 +140,12 @@ async def test_a_transfer_rate_is_that_between_two_readings(nord, monkeypatch):
 async def test_a_short_absence_is_an_event_only_without_a_stop_in_order(
     nord, monkeypatch, condition
 ):
-    monkeypatch.setattr("meshpacs.operation.health.member_monitor.log", module.log)
+    monkeypatch.setattr("meshpacs.operation.health.member_conditions.log", module.log)
     await nord.service.status.peers()
     with monkeypatch.context() as absent:
-        absent.setattr(type(nord.service.monitor), "_condition", lambda *_: (condition, None))
+        absent.setattr(
+            type(nord.service.monitor.conditions), "_condition", lambda *_: (condition, None)
+        )
         await nord.service.history.view()
     events = [each.name for each in (await nord.service.history.view()).events]
     assert events == (["member_back", "member_silent"] if condition is Condition.SILENT else [])

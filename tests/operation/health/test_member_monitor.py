@@ -59,14 +59,14 @@ async def test_a_member_is_missed_that_fails_together_with_all_its_neighbours(ch
 async def test_a_full_disk_and_its_end_are_known_far_away(chain):
     a, _, _, d = chain
     for state, verdict in ((DiskState.FULL, Verdict.DISK_FULL), (DiskState.FINE, Verdict.ONLINE)):
-        d.service.monitor._disk = type("Disk", (), {"state": state})
+        d.service.monitor.conditions._disk = type("Disk", (), {"state": state})
         await has_verdict(a, "D", verdict)
 
 
 async def test_the_end_of_a_brief_fault_passes_a_node_that_has_missed_the_fault(chain):
     a, _, _, d = chain
     await trio.sleep(60)  # the checks after the start are over
-    disk = d.service.monitor._disk = type("Disk", (), {"state": DiskState.FULL})
+    disk = d.service.monitor.conditions._disk = type("Disk", (), {"state": DiskState.FULL})
     await a.service.monitor.survey(0, 5)
     await has_verdict(a, "D", Verdict.DISK_FULL)
     disk.state = DiskState.FINE
@@ -106,7 +106,7 @@ async def test_a_member_that_cannot_be_connected_is_not_silent_while_its_neighbo
 
     for connections in (a.context.connections, d.context.connections):
         connections._dial_link = partial(dial, connections._dial_link)
-    await until(lambda: a.service.monitor._record(d.context.node).is_witnessed)
+    await until(lambda: a.service.monitor._records.of(d.context.node).is_witnessed)
     await has_verdict(a, "D", Verdict.NO_TRANSFERS)
     await cut_power(d)
     await has_verdict(a, "D", Verdict.SILENT, absent=True)
@@ -115,7 +115,7 @@ async def test_a_member_that_cannot_be_connected_is_not_silent_while_its_neighbo
 @pytest.mark.parametrize("condition", [Condition.STOPPED, 99])
 async def test_a_wrong_hint_is_checked_and_not_believed(chain, condition):
     a, b, _, d = chain
-    record, began_s = a.service.monitor._record(d.context.node), trio.current_time()
+    record, began_s = a.service.monitor._records.of(d.context.node), trio.current_time()
     hints = tuple(Hint(node, condition, 2**62) for node in (bytes(32), d.context.node))
     a.service.monitor.receive_hints(b.context.node, Hints(hints))
     assert {peer.verdict for peer in await a.service.status.peers()} == {Verdict.ONLINE}
@@ -215,6 +215,6 @@ async def test_an_earlier_call_through_a_third_member_does_not_hide_a_silence(ch
         await trio.sleep_forever()
 
     a.context.connections._dial_link = hang
-    await monitor._start_check(silent).wait()
+    await monitor._checks.start(silent).wait()
     (peer,) = (peer for peer in await a.service.status.peers() if peer.name == "D")
     assert peer.verdict is Verdict.SILENT
