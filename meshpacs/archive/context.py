@@ -3,13 +3,18 @@
 from collections import deque
 from collections.abc import Callable, Collection
 from enum import StrEnum
+from sqlite3 import Connection
 from threading import Lock
+from typing import Concatenate, ParamSpec, Protocol, TypeVar
 
 from meshpacs.archive.files.blob_store import BlobStore
 from meshpacs.archive.index.database import IndexDatabase
 from meshpacs.archive.unreadable import UnreadableImages
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.structs import Mutable, field
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 MAX_RECEIVED = 50_000
 """Roots in `Storage.received`. They are needed until a restored node has learnt its erasures."""
@@ -57,3 +62,29 @@ class Storage(Mutable):
     """Returns whether a study has a legal hold. It is set by the node."""
     issuer_of: Callable[[Collection[NodeId]], str] = lambda _origins: ""
     """Returns the default Issuer of Patient ID that these origins share, if any."""
+
+
+class _Part(Protocol):
+    """`Archive`, or one of its parts."""
+
+    @property
+    def _storage(self) -> Storage: ...
+
+
+def on_index(
+    read: Callable[Concatenate[Connection, P], T],
+) -> Callable[Concatenate[_Part, P], T]:
+    """Make a method that calls `read` with a snapshot of the index."""
+
+    def method(part: _Part, /, *arguments: P.args, **keywords: P.kwargs) -> T:
+        with part._storage.index.reading() as con:  # noqa: SLF001
+            return read(con, *arguments, **keywords)
+
+    return method
+
+
+def on_storage(
+    work: Callable[Concatenate[Storage, P], T],
+) -> Callable[Concatenate[_Part, P], T]:
+    """Make a method that calls `work` with the archive's storage."""
+    return lambda part, /, *args, **keywords: work(part._storage, *args, **keywords)  # noqa: SLF001

@@ -105,10 +105,10 @@ class DiskMonitor:
         if disk.lacks_space and disk.problem is not None:
             use = await self.use()
             remedy = UNMEASURED if use is None else use.remedy
-            archive.set_space_remedy(remedy)
+            archive.disk.set_remedy(remedy)
             disk = replace(disk, problem=replace(disk.problem, mend=remedy))
         elif disk.state is DiskState.FINE:
-            archive.set_space_remedy(UNMEASURED)
+            archive.disk.set_remedy(UNMEASURED)
         if disk.state is not self.last.state:
             self.last.state = disk.state
             free_mib = disk.free_bytes // MIB
@@ -133,7 +133,7 @@ class DiskMonitor:
 
 def _check(archive: Archive) -> Disk:
     """Measure the free space and try a write. Runs in a worker thread."""
-    sync_us = archive.sync_p95_us()
+    sync_us = archive.disk.sync_p95_us()
     try:
         archive.check_folder()
     except ArchiveMissing as fault:
@@ -141,15 +141,15 @@ def _check(archive: Archive) -> Disk:
         return Disk(DiskState.MISSING, 0, sync_us, problem)
     except MeshError:
         pass  # the write below fails, too
-    archive.maintain_free_space()
+    archive.disk.maintain_free_space()
     try:
-        free = archive.free_bytes()
-        of_index = archive.index_free_bytes()
+        free = archive.disk.free_bytes()
+        of_index = archive.disk.index_free_bytes()
     except MeshError as fault:
         return Disk(DiskState.FAILING, 0, sync_us, Problem(Health.BROKEN, fault.what, fault.mend))
-    is_low = free < archive.keep_free_bytes + LOW_DISK_BYTES
+    is_low = free < archive.disk.keep_free_bytes + LOW_DISK_BYTES
     try:
-        archive.check_disk()
+        archive.disk.check()
     except MeshError as fault:
         match fault:
             case DiskFull():
@@ -164,15 +164,15 @@ def _check(archive: Archive) -> Disk:
     if sync_us is not None and sync_us >= SLOW_US:
         return Disk(DiskState.SLOW, free, sync_us, _slow(sync_us))
     if is_low:
-        left = max(0, free - archive.keep_free_bytes) // MIB
+        left = max(0, free - archive.disk.keep_free_bytes) // MIB
         problem = Problem(
             Health.DEGRADED,
             "Only {left} MiB more can be stored: {n} MiB are free on the archive's disk, of which "
             "{m} are kept for the node itself.",
             UNMEASURED,
-        ).format(left=left, n=free // MIB, m=archive.keep_free_bytes // MIB)
+        ).format(left=left, n=free // MIB, m=archive.disk.keep_free_bytes // MIB)
         return Disk(DiskState.LOW, free, sync_us, problem, lacks_space=True)
-    if of_index < archive.keep_free_bytes + LOW_DISK_BYTES:
+    if of_index < archive.disk.keep_free_bytes + LOW_DISK_BYTES:
         problem = Problem(
             Health.DEGRADED, "Only {n} MiB are free on the disk of the index.", INDEX_REMEDY
         ).format(n=of_index // MIB)
@@ -182,7 +182,7 @@ def _check(archive: Archive) -> Disk:
 
 def _no_answer(archive: Archive) -> Disk:
     """The result for a disk that does not answer in time."""
-    sync_us = archive.sync_p95_us()
+    sync_us = archive.disk.sync_p95_us()
     if sync_us is not None and sync_us >= SLOW_US:
         return Disk(DiskState.SLOW, 0, sync_us, _slow(sync_us))
     problem = Problem(

@@ -53,7 +53,7 @@ async def _check_archive(executor: ArchiveExecutor) -> None:
     while not archive.is_checked:
         await executor.check()
     await executor.write(archive.split_studies.join)
-    while await executor.write(archive.settle_old_conflicts):
+    while await executor.write(archive.versions.settle_old_conflicts):
         pass
 
 

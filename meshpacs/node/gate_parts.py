@@ -94,8 +94,8 @@ class GateParts:
         self.ownership = Ownership(context, self.manifest_store, notes)
         self._returned = ReturnedStudies(context, notes)
         # Set late: the archive is opened first, and both of these read it.
-        archive.erased_origins = self.ownership.erased_origins
-        archive.returned = self._returned.withheld
+        archive.visibility.erased_origins = self.ownership.erased_origins
+        archive.visibility.returned = self._returned.withheld
         self.note_exchange = NoteExchange(context, notes, self.ownership.all_owners)
 
     def _create_recipients(self, context: NodeContext, stores: Stores) -> None:

@@ -418,7 +418,7 @@ class CommitmentCheck:
         try:
             found = archive.instance(reference.sop_uid)
             if found.in_conflict:
-                while archive.correct_resent_studies():
+                while archive.versions.correct_resent_studies():
                     pass
                 found = archive.instance(reference.sop_uid)
             if found.in_conflict:
@@ -438,7 +438,7 @@ class CommitmentCheck:
 
     def _absent(self) -> CommitmentResult:
         try:
-            self._executor.archive.require_space(LEAF_BYTES, "an instance")
+            self._executor.archive.disk.require_space(LEAF_BYTES, "an instance")
         except DiskFull:
             return CommitmentResult.NO_ROOM
         return CommitmentResult.ABSENT

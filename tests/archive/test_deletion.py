@@ -40,10 +40,10 @@ def remove(archive: Archive, study: str = ONE) -> int:
 def test_removing_a_study_removes_its_blobs_and_no_other_study(tmp_path: Path) -> None:
     with Archive.open(tmp_path) as archive:
         filled(archive)
-        archive.keep_manifest(ONE, b"n", 1, b"first")
+        archive.manifests.keep(ONE, b"n", 1, b"first")
         assert archive.remove_study(ONE, archive.study_entries(ONE), NewManifest(b"n", 2, b"")) == 0
         assert archive.study_entries(ONE) == ()
-        assert archive.manifests(ONE) == {b"n": (2, b"")}
+        assert archive.manifests.of(ONE) == {b"n": (2, b"")}
         rows = archive.search(Query(Level.STUDY)).rows
         assert len(rows) == 1
         counts = archive.counts()
@@ -64,7 +64,7 @@ def test_removing_a_study_removes_its_conflicts(tmp_path: Path) -> None:
         take(archive, instance("1.2", InstanceNumber="8", StudyInstanceUID=TWO))
         assert archive.counts().conflicts == 2
         assert remove(archive) == 1
-        (left,) = archive.conflicts()
+        (left,) = archive.versions.conflicts()
         assert left.study_uid == TWO
         assert left.kept is None
 
@@ -211,7 +211,7 @@ def test_removing_a_study_from_a_full_disk_uses_the_reserve(
         assert remove(archive) == 0
         assert not reserve.exists()
         monkeypatch.undo()
-        archive.maintain_free_space()
+        archive.disk.maintain_free_space()
         assert reserve.exists()
         reserve.unlink()
         monkeypatch.setattr(index, "write", _full)

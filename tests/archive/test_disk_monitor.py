@@ -9,7 +9,7 @@ import structlog.testing
 import trio
 
 from meshpacs.archive import disk_monitor as module
-from meshpacs.archive.archive import Archive
+from meshpacs.archive.archive_disk import ArchiveDisk
 from meshpacs.archive.disk_monitor import SLOW_US, DiskMonitor, DiskState
 from meshpacs.archive.disk_use import DiskUse
 from meshpacs.archive.executor import READS, ArchiveExecutor
@@ -41,13 +41,13 @@ async def executor(tmp_path: Path) -> ArchiveExecutor:
 async def test_each_change_of_the_disks_state_is_logged_once(
     executor: ArchiveExecutor, monkeypatch: pytest.MonkeyPatch, fault: MeshError, state: DiskState
 ) -> None:
-    def fails(_archive: Archive) -> NoReturn:
+    def fails(_disk: ArchiveDisk) -> NoReturn:
         raise fault
 
     watch = DiskMonitor(executor, measure)
     with structlog.testing.capture_logs() as logs:
         with monkeypatch.context() as patch:
-            patch.setattr(Archive, "check_disk", fails)
+            patch.setattr(ArchiveDisk, "check", fails)
             for _ in range(2):
                 disk = await watch.check()
                 assert disk.state is state
@@ -67,10 +67,10 @@ async def test_each_change_of_the_disks_state_is_logged_once(
 async def test_a_disk_whose_free_space_cannot_be_read_is_failing(
     executor: ArchiveExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fails(_archive: Archive) -> NoReturn:
+    def fails(_disk: ArchiveDisk) -> NoReturn:
         raise Unavailable("It fails.")
 
-    monkeypatch.setattr(Archive, "free_bytes", fails)
+    monkeypatch.setattr(ArchiveDisk, "free_bytes", fails)
     assert (await DiskMonitor(executor, measure).check()).state is DiskState.FAILING
     monkeypatch.undo()
     await executor.close()
@@ -79,7 +79,7 @@ async def test_a_disk_whose_free_space_cannot_be_read_is_failing(
 async def test_a_slow_disk_is_reported_with_its_sync_time(
     executor: ArchiveExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Archive, "sync_p95_us", lambda _: 2 * SLOW_US)
+    monkeypatch.setattr(ArchiveDisk, "sync_p95_us", lambda _: 2 * SLOW_US)
     disk = await DiskMonitor(executor, measure).check()
     assert (disk.state, disk.sync_p95_us) == (DiskState.SLOW, 2 * SLOW_US)
     assert disk.problem is not None
@@ -99,8 +99,8 @@ async def test_a_disk_that_does_not_answer_in_time_is_stuck_or_slow(
 ) -> None:
     gate = threading.Event()
     monkeypatch.setattr(module, "STUCK_S", 0.05)
-    monkeypatch.setattr(Archive, "sync_p95_us", lambda _: pace_us)
-    monkeypatch.setattr(Archive, "check_disk", lambda _: gate.wait())
+    monkeypatch.setattr(ArchiveDisk, "sync_p95_us", lambda _: pace_us)
+    monkeypatch.setattr(ArchiveDisk, "check", lambda _: gate.wait())
     try:
         with trio.fail_after(30):
             assert (await DiskMonitor(executor, measure).check()).state is state
@@ -114,7 +114,7 @@ async def test_checks_of_a_stuck_disk_do_not_block_reads(
 ) -> None:
     gate = threading.Event()
     monkeypatch.setattr(module, "STUCK_S", 0.01)
-    monkeypatch.setattr(Archive, "check_disk", lambda _: gate.wait())
+    monkeypatch.setattr(ArchiveDisk, "check", lambda _: gate.wait())
     watch = DiskMonitor(executor, measure)
     try:
         for _ in range(READS + 1):
@@ -157,7 +157,7 @@ async def test_the_problem_and_each_refusal_say_what_fills_the_disk(tmp_path: Pa
     assert disk.problem is not None
     assert "90 GB of own studies" in disk.problem.mend
     with pytest.raises(DiskReserveReached, match="90 GB of own studies"):
-        executor.archive.require_space(1, "an instance")
+        executor.archive.disk.require_space(1, "an instance")
     await executor.close()
 
 

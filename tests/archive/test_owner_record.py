@@ -24,12 +24,12 @@ def opened(home, *, without=""):
 def rebuilt(home):
     """The manifests and the received instances, according to a new index."""
     with opened(home, without="archive/index.sqlite*") as archive:
-        return archive.manifests(STUDY), [each.sop_uid for each in archive.own_entries(STUDY)]
+        return archive.manifests.of(STUDY), [each.sop_uid for each in archive.own_entries(STUDY)]
 
 
 def receive_too(archive):
     """Fetch two instances, and then receive one of them by C-STORE."""
-    archive.keep_manifest(STUDY, b"first", *MANIFESTS[b"first"])
+    archive.manifests.keep(STUDY, b"first", *MANIFESTS[b"first"])
     take(archive, instance("1.1"), own=False)
     take(archive, instance(SOP), own=False)
     store(archive, dataset(SOP), SOP)

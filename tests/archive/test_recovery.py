@@ -239,7 +239,7 @@ def test_a_missing_index_is_rebuilt_from_the_blobs(tmp_path: Path) -> None:
         assert archive.repaired.recovered == 3
         assert archive.study_entries(STUDY) == tuple(sorted((first, fetched)))
         assert archive.own_entries(STUDY) == (first,)
-        assert [conflict.aside for conflict in archive.conflicts()] == [second.content]
+        assert [conflict.aside for conflict in archive.versions.conflicts()] == [second.content]
     assert reopened(tmp_path) == RepairReport()
 
 
@@ -455,7 +455,7 @@ def test_a_read_error_does_not_mark_instances_as_lost(
                 export_study(Contents(archive), [entry], tmp_path / "out")
             patch.setattr("shutil.disk_usage", denied)
             with pytest.raises(DiskReadOnly):
-                archive.free_bytes()
+                archive.disk.free_bytes()
         assert Contents(archive).read_leaf(entry.root, 0) == dataset()
 
 
@@ -534,7 +534,7 @@ def test_a_killed_import_loses_nothing_that_was_acknowledged(tmp_path: Path, cou
         assert {uid: found[uid].hex() for uid in acknowledged} == acknowledged
         for root in found.values():
             Contents(archive).read_leaf(root, 0)
-        assert archive.conflicts() == ()
+        assert archive.versions.conflicts() == ()
     assert reopened(tmp_path) == RepairReport()
 
 

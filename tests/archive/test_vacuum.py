@@ -52,7 +52,7 @@ def interrupted_rewrite(path, monkeypatch):
 
 def test_an_arriving_image_interrupts_but_a_disk_check_does_not(archive, index, monkeypatch):
     with interrupted_rewrite(index.path, monkeypatch):
-        archive.check_disk()
+        archive.disk.check()
         assert vacuum.is_running(index.path)
         take(archive, instance("1.2", study="2.1"))
 

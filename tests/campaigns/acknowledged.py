@@ -182,5 +182,5 @@ class Acknowledged:
                 study_uid not in partial or study_uid in self.partial,
                 f"study {study_uid} is marked as incomplete, which was never reported",
             )
-        check(not archive.conflicts(), "an unexplained conflict")
+        check(not archive.versions.conflicts(), "an unexplained conflict")
         check(not archive.losses(), "instances are counted as lost")

@@ -224,7 +224,7 @@ def check_archive(node: NodeProcess, expected: dict[str, set[str]], outcome: Out
     """Read the archive of the stopped node. Returns the file of one instance."""
     with Archive.open(node.archive) as archive:
         found = {u: [e.sop_uid for e in archive.study_entries(u)] for u in archive.study_uids()}
-        conflicts = archive.conflicts()
+        conflicts = archive.versions.conflicts()
     files = sorted((node.archive / "blobs").rglob("*.dcm"))
     total = sum(map(len, expected.values()))
     outcome.check({u: set(e) for u, e in found.items()} == expected, f"{node.home}: others")

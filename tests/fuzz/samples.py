@@ -359,10 +359,14 @@ class ManifestsInMemory:
         self.study_entries = archive.study_entries
         self._manifests: dict[str, dict[bytes, tuple[int, bytes]]] = {}
 
-    def manifests(self, study_uid: str) -> Mapping[bytes, tuple[int, bytes]]:
+    @property
+    def manifests(self):
+        return self
+
+    def of(self, study_uid: str) -> Mapping[bytes, tuple[int, bytes]]:
         return self._manifests.get(study_uid, {})
 
-    def keep_manifest(
+    def keep(
         self, study_uid: str, origin: bytes, version: int, signed: bytes, *, again: bool = False
     ) -> None:
         self._manifests.setdefault(study_uid, {})[origin] = version, signed

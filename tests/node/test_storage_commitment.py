@@ -271,7 +271,7 @@ async def test_an_absent_instance_on_a_full_disk_is_reported_as_no_room(archive,
     def none(*_words):
         raise DiskReserveReached("There is no room.")
 
-    monkeypatch.setattr(archive, "require_space", none)
+    monkeypatch.setattr(archive.disk, "require_space", none)
     assert (
         await CommitmentCheck(ArchiveExecutor(archive)).commitment_result(SECOND_IMAGE, reread=True)
         is CommitmentResult.NO_ROOM

@@ -56,7 +56,7 @@ def archive(tmp_path: Path) -> Iterator[Archive]:
 
 def sent(archive: Archive, originals: Originals = Originals.OF_SAME_PERSON) -> bytes:
     (entry,) = archive.study_entries(STUDY)
-    correction = with_originals(archive.correction(STUDY), originals)
+    correction = with_originals(archive.corrections.of(STUDY), originals)
     return Contents(archive).read_corrected(entry.content, correction)
 
 
@@ -137,14 +137,14 @@ def test_a_corrected_instance_that_comes_back_is_no_conflict(archive, originals)
     store(archive, dataset("1.1", more=UNINDEXED, **KARL, **HIS), "1.1")
     correct(archive, EVA)
     assert store(archive, sent(archive, originals), "1.1").outcome is StoreOutcome.UNCHANGED
-    assert not archive.studies_in_conflict()
+    assert not archive.versions.studies_in_conflict()
 
 
 def test_a_modality_that_sends_it_again_confirms_sex_and_weight_but_not_the_address(archive):
     otto = {"PatientName": "Berg^Otto", "PatientID": "9", "PatientBirthDate": "19500303"}
     for patient in (KARL, otto):
         store(archive, dataset("1.1", more=UNINDEXED, **patient, **HIS), "1.1")
-    archive.correct_resent_studies()
+    archive.versions.correct_resent_studies()
     assert traces(archive) == ["076Y", "93.5"]
     assert delivered(archive, "1.1").PatientSex == "M"
 

@@ -237,11 +237,11 @@ class ArchiveExport:
             )
             if erasure.is_ours:
                 self._erased_here.add(erasure.study_uid)
-        conflicts = await self._read(self._archive.conflicts)
+        conflicts = await self._read(self._archive.versions.conflicts)
         self._inactive = Counter(conflict.study_uid for conflict in conflicts if not conflict.equal)
         self._reused = [
             (header, entry)
-            for header, entry in await self._read(self._archive.reused_uids)
+            for header, entry in await self._read(self._archive.versions.reused_uids)
             if self._erased.get(header.study_uid) != 0  # not erased as a whole
         ]
         self._inactive -= Counter(header.study_uid for header, _ in self._reused)
@@ -411,7 +411,7 @@ class ArchiveExport:
         is_intact = earlier is not None and await trio.to_thread.run_sync(
             partial(folder.is_intact, *earlier, read=self._verify)
         )
-        correction = await self._read(partial(self._archive.correction, uid))
+        correction = await self._read(partial(self._archive.corrections.of, uid))
         if is_intact and kept is not None and kept.state == state_of(entries, correction):
             self._view.unchanged += 1
             return kept, {}
@@ -443,7 +443,7 @@ class ArchiveExport:
         own = {
             path.stat().st_dev for path in (self._node.context.home.folder, self._archive.folder)
         }
-        reserve = self._archive.keep_free_bytes + LOW_DISK_BYTES
+        reserve = self._archive.disk.keep_free_bytes + LOW_DISK_BYTES
         if self._path.stat().st_dev in own and shutil.disk_usage(self._path).free < size + reserve:
             raise DiskFull(
                 f"{self._path} is on the node's own disk, which has too little space left.",

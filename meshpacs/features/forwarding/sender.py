@@ -208,7 +208,7 @@ class RuleSender(Component):
         if not (sent := study.progress.versions):
             return set()
         archive = self._context.archive
-        now = _versions(archive.study_entries(study.uid), archive.correction(study.uid))
+        now = _versions(archive.study_entries(study.uid), archive.corrections.of(study.uid))
         return {uid for uid in sent.keys() & now.keys() if sent[uid] != now[uid]}
 
     def _visible(self, study: Study, due: _Due) -> list[InstanceEntry]:
@@ -366,7 +366,7 @@ class RuleSender(Component):
         known = self._decisions()
         if (study := await self._current(uid)) is None:
             return
-        correction = await read(context.archive.correction, uid)
+        correction = await read(context.archive.corrections.of, uid)
         due = await read(self._due, study)
         verdict, entries = await self._judge(study, due)
         if not entries:
@@ -389,7 +389,7 @@ class RuleSender(Component):
             if (
                 (now := await self._current(uid)) is None
                 or {entry.sop_uid for entry in entries} - now.progress.sent - await self.unsent(uid)
-                or await read(context.archive.correction, uid) != correction
+                or await read(context.archive.corrections.of, uid) != correction
                 or await read(contains, await self._withheld(), uid)
                 or self._node.awaited_notes.holds_back(self._recipient)
             ):

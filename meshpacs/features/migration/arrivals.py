@@ -136,7 +136,7 @@ class Arrivals(Component):
             return replace(local, left_out=EXPIRED if reasons == {"expired"} else ERASED)
         if (
             here
-            or not any(map(self._ownership.is_ours, archive.manifests(study_uid)))
+            or not any(map(self._ownership.is_ours, archive.manifests.of(study_uid)))
             or any(loss.study_uid == study_uid for loss in archive.losses())
         ):
             return local
@@ -150,7 +150,7 @@ class Arrivals(Component):
         return (
             study_uid not in self._unreleased
             and bool(archive.absent_studies([study_uid]))
-            and not archive.manifests(study_uid)
+            and not archive.manifests.of(study_uid)
         )
 
     def await_check(self, study_uid: str) -> None:
@@ -179,7 +179,7 @@ class Arrivals(Component):
 
     async def inactive(self, study_uid: str) -> str:
         """Why instances of this study have arrived and are not shown; empty if there are none."""
-        reused = await self._context.executor.read(self._context.archive.reused_uids)
+        reused = await self._context.executor.read(self._context.archive.versions.reused_uids)
         return REUSED if any(header.study_uid == study_uid for header, _ in reused) else ""
 
     def refusal(self, classes: Mapping[str, str], since_us: Micros) -> str:

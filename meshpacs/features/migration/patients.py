@@ -185,7 +185,7 @@ class PatientCheck(Component):
             return False
         has_notes = self._notes.table.notes.about(self._notes.digest(uid), Act.CORRECT)
         archive = self._context.archive
-        return bool(has_notes or await self._context.executor.read(archive.correction, uid))
+        return bool(has_notes or await self._context.executor.read(archive.corrections.of, uid))
 
     async def _correct(self, store: MigrationStore, uid: str, listed: Keys) -> None:
         found, patients = await self._differences(uid, listed)

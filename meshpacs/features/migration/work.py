@@ -302,4 +302,4 @@ class Work(Component):
 
 def space_left(context: NodeContext) -> int:
     """Bytes that a migration may still store. For worker threads."""
-    return context.archive.free_bytes() - context.archive.keep_free_bytes - LOW_DISK_BYTES
+    return context.archive.disk.free_bytes() - context.archive.disk.keep_free_bytes - LOW_DISK_BYTES

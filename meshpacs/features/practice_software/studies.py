@@ -46,7 +46,7 @@ async def own_studies_with(node: NodeService, tag: int, value: str) -> list[Matc
 async def former_patients(context: NodeContext, study: Record) -> list[StudyPatient]:
     """A study's patient as it was before each of its corrections."""
     uid = stripped_text(study, STUDY_INSTANCE_UID)
-    rules = await context.executor.read(context.archive.correction, uid)
+    rules = await context.executor.read(context.archive.corrections.of, uid)
     return [patient_in({**study, **rule.old_values}) for rule in rules]
 
 

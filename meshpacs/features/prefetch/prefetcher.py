@@ -443,9 +443,9 @@ class Prefetcher(Component):
         Other studies are evicted from the cache to make space for it, but prefetched ones are not.
         """
         config = self._context.config.config
-        free = await self._context.executor.read(self._context.archive.free_bytes)
+        free = await self._context.executor.read(self._context.archive.disk.free_bytes)
         taken = sum(size for uid, size in self._stored.sizes.items() if uid != study_uid)
-        on_disk = free - self._context.archive.keep_free_bytes - LOW_DISK_BYTES
+        on_disk = free - self._context.archive.disk.keep_free_bytes - LOW_DISK_BYTES
         return min(config.copies_cache_gib * GIB - taken, on_disk)
 
 

@@ -105,7 +105,10 @@ class Arrivals(Component):
 
             No member may fill the disk that the modalities need.
             """
-            free = await self._context.executor.read(archive.free_bytes) - archive.keep_free_bytes
+            free = (
+                await self._context.executor.read(archive.disk.free_bytes)
+                - archive.disk.keep_free_bytes
+            )
             if size > free - LOW_DISK_BYTES and handle.fetch.callers == 1:
                 raise LocalFault(
                     "Disk space is low, so the images are fetched only when they are opened."

@@ -80,7 +80,7 @@ def with_replaced_images(
 ) -> frozenset[str]:
     """The UIDs of the reports with replaced key images. For worker threads.
 
-    `is_replaced` is `Archive.is_replaced` for their study.
+    `is_replaced` is `InstanceVersions.is_replaced` for their study.
     """
     return frozenset(
         report.uid

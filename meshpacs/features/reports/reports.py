@@ -330,8 +330,10 @@ class Reports(Component):
         async with self._finder.find_pages(query, None, budget_us=PATIENT_WAIT_S * SECOND) as pages:
             instances = await all_matches(pages.next)
         here = await self._finder.list_here(study_uid, STUDY_TAGS)
-        correction = await self._context.executor.read(self._context.archive.correction, study_uid)
-        newer = await self._context.executor.read(self._context.archive.newer_versions, study_uid)
+        correction = await self._context.executor.read(
+            self._context.archive.corrections.of, study_uid
+        )
+        newer = await self._context.executor.read(self._context.archive.versions.newer, study_uid)
         check_unchanged(digest, instances, here.matches, is_corrected=bool(correction), newer=newer)
         return instances.matches
 

@@ -44,11 +44,11 @@ class SignedManifests(Component):
         self, names: Mapping[NodeId, str], study_uid: str, series: Collection[str]
     ) -> bytes | None:
         context = self._context
-        if context.archive.lacks_manifests():
+        if context.archive.manifests.may_be_lost():
             return None
         valid = self._store.signed(study_uid)  # also updates this node's own
         signers = []
-        stored = context.archive.manifests(study_uid).items()
+        stored = context.archive.manifests.of(study_uid).items()
         versions = [
             (origin, manifest) for origin, (_, row) in stored for manifest in read_stored(row)
         ]

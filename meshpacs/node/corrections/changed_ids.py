@@ -46,7 +46,9 @@ class ChangedIds(Component):
         if not decisions:
             return {}
         study_uids = {uid for decision in decisions for uid in decision.study_uids}
-        corrected = self._by_former_id(study_uids | self._context.archive.corrected_studies())
+        corrected = self._by_former_id(
+            study_uids | self._context.archive.corrections.corrected_studies()
+        )
         return {
             decision: self._followed(decision, corrected, is_link=decision in links)
             for decision in decisions

@@ -54,7 +54,11 @@ class ConflictingIds(Component):
             same=True,
             study_uids=(study_uid,),
         )
-        await self._context.executor.write(self._context.archive.settle_two_ids, study_uid, found)
+        await self._context.executor.write(
+            self._context.archive.versions.settle_two_ids, study_uid, found
+        )
 
     async def _find(self, study_uid: str) -> TwoIds | None:
-        return await self._context.executor.read(self._context.archive.two_ids_in, study_uid)
+        return await self._context.executor.read(
+            self._context.archive.versions.two_ids_in, study_uid
+        )

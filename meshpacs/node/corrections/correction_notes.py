@@ -111,7 +111,9 @@ def _binding_test(
     co_owners = ownership.co_owners(study_uid, manifests)
     owners = {ownership.owner_of(origin) for origin in (node, *origins)} - co_owners.keys()
     # Until a rebuilt index has its manifests again, a copy must not show the wrong patient.
-    are_unknown = not origins and archive.lacks_manifests() and not archive.own_entries(study_uid)
+    are_unknown = (
+        not origins and archive.manifests.may_be_lost() and not archive.own_entries(study_uid)
+    )
 
     def binds(signed: SignedNote, rule: Rule | None) -> bool:
         is_entitled = are_unknown or signed.by_founder or signing_owner(ownership, signed) in owners
@@ -121,7 +123,7 @@ def _binding_test(
             return True
         if ownership.owns(study_uid):
             # An erased part leaves its manifest, which then no longer shows it was a co-owner's.
-            is_in_use = rule in archive.correction(study_uid)
+            is_in_use = rule in archive.corrections.of(study_uid)
             return is_in_use or ownership.shares_patients(signed.note.by)
         # If another owner keeps the images, they must not stay with a patient whom this one denies.
         is_denied = any(map(is_for_wrong_patient, erasures))
@@ -174,7 +176,7 @@ def _use_own_patient(
         return False  # nearly always, so a retrieval reads nothing
     if not (co_owners := ownership.co_owners(study_uid, manifests)):
         shown_origin, shown = ownership.shown_version(study_uid, manifests)
-        return archive.use_own_patient(study_uid, shown, shown_origin)
+        return archive.corrections.use_own_patient(study_uid, shown, shown_origin)
     origins = ownership.origins(study_uid)
     ours = {origin: origins[origin] for origin in sorted(origins) if ownership.is_ours(origin)}
     common_uids = {uid for uids in co_owners.values() for uid in uids}
@@ -186,7 +188,7 @@ def _use_own_patient(
         if any(entry.sop_uid in common_uids and entry not in listed for entry in entries)
     )
     own = {entry for entries in ours.values() for entry in entries}
-    return archive.use_own_patient(study_uid, own, next(issuing, None))
+    return archive.corrections.use_own_patient(study_uid, own, next(issuing, None))
 
 
 def _use_corrections(
@@ -199,14 +201,18 @@ def _use_corrections(
 ) -> bool:
     if not store.table.notes.about(store.digest(study_uid), Act.CORRECT):
         return False
-    if study_uid in archive.locked and not manifests and archive.absent_studies([study_uid]):
+    if (
+        study_uid in archive.visibility.locked
+        and not manifests
+        and archive.absent_studies([study_uid])
+    ):
         return False  # only the fetch that is bringing it knows its owners
     if unread := unread_corrections(store, study_uid):
         binds = _binding_test(archive, store, node, ownership, study_uid, manifests)
         if any(binds(signed, None) for signed in unread):
-            return archive.set_locked(study_uid, is_locked=True)
+            return archive.visibility.set_locked(study_uid, is_locked=True)
     is_corrected = _use_rules(archive, store, node, ownership, study_uid, manifests)
-    return archive.set_locked(study_uid, is_locked=False) or is_corrected
+    return archive.visibility.set_locked(study_uid, is_locked=False) or is_corrected
 
 
 def _use_rules(
@@ -227,7 +233,7 @@ def _use_rules(
     in_force = tuple(correction.values())
     rules = (*in_force, *_rules_for_attachments(archive, store, study_uid, in_force))
     came_from = valid[0].signed.note.by.hex() if valid else ""
-    if not archive.use_correction(study_uid, rules[:MAX_RULES], came_from):
+    if not archive.corrections.use(study_uid, rules[:MAX_RULES], came_from):
         return False
     log.info("study_corrected", study=study_uid, source="notes")
     return True
@@ -243,7 +249,7 @@ def _rules_for_attachments(
     history = _newest_first(signed_rules(store, study_uid))
     derived = (for_attachments(former, in_force) for _, former in history)
     rules = list(dict.fromkeys(rule for rule in derived if rule is not None))
-    unused = archive.unused_rules(study_uid, rules) if rules else ()
+    unused = archive.corrections.unused_rules(study_uid, rules) if rules else ()
     return [rule for rule in rules if rule not in unused]
 
 
@@ -278,8 +284,10 @@ def _accepted_of_co_owners(
     common_uids = {uid for uids in co_owners.values() for uid in uids}
     for_the_rest: set[Rule] = set()
     if archive.entries_of(study_uid, common_uids):  # while they are lost, any rule may fit them
-        for_the_rest = archive.unused_rules(study_uid, {rule for _, rule in found}, common_uids)
-    in_use = set(archive.correction(study_uid))
+        for_the_rest = archive.corrections.unused_rules(
+            study_uid, {rule for _, rule in found}, common_uids
+        )
+    in_use = set(archive.corrections.of(study_uid))
 
     def is_accepted(signed: SignedNote, rule: Rule) -> bool:
         if rule in for_the_rest:

@@ -150,13 +150,13 @@ class DisputedStudies(Component):
         if _before(rule).number == _after(rule).number or rule in own_rules:
             return False
         archive = self._context.archive
-        if rule not in archive.correction(study_uid):
+        if rule not in archive.corrections.of(study_uid):
             return False
         co_owners = self._ownership.co_owners(study_uid)
         signer = signing_owner(self._ownership, signed)
         if signer is None or signer not in co_owners:
             return False
-        return not archive.unused_rules(study_uid, [rule], co_owners[signer])
+        return not archive.corrections.unused_rules(study_uid, [rule], co_owners[signer])
 
 
 def _names_another_person(

@@ -82,7 +82,7 @@ class LockedStudies(Component):
     async def _ask_when_due(self) -> None:
         await self._store.save_opened_keys()
         context = self._context
-        wanted = context.archive.locked | self._corrections.unread.copy()
+        wanted = context.archive.visibility.locked | self._corrections.unread.copy()
         if wanted:
             wanted -= set(await context.executor.read(context.archive.absent_studies, wanted))
         has_new = not wanted <= self._sought
@@ -140,14 +140,14 @@ class LockedStudies(Component):
         if trio.current_time() >= self._round_s + FIRST_PAUSE_S:
             self._ask_all({study_uid, *self._sought})
         with trio.move_on_after(WAIT_S):
-            while self._due and study_uid in self._context.archive.locked:
+            while self._due and study_uid in self._context.archive.visibility.locked:
                 await self._answered.wait()
 
     # ------------------------------------------------------------ telling users
 
     def _here(self) -> list[str]:
         archive = self._context.archive
-        locked = archive.locked
+        locked = archive.visibility.locked
         return sorted(locked.difference(archive.absent_studies(locked))) if locked else []
 
     def _unserved(self) -> list[str]:
@@ -179,7 +179,7 @@ class LockedStudies(Component):
             among = Query(Level.STUDY, tuple(sorted(keys.items())), rules=query.rules)
             return len({row.studies[0].study_uid for row in archive.search(among).rows})
 
-        return await self._context.executor.read(count) if archive.locked else 0
+        return await self._context.executor.read(count) if archive.visibility.locked else 0
 
     def problems(self) -> Iterator[Problem]:
         """The `_unserved` studies. For a worker thread."""
@@ -220,7 +220,7 @@ class LockedStudies(Component):
         context = self._context
         read = context.executor.read
         is_absent = bool(await read(context.archive.absent_studies, [study_uid]))
-        if not (is_absent or study_uid in context.archive.locked):
+        if not (is_absent or study_uid in context.archive.visibility.locked):
             return None
         if not await read(unread_corrections, self._store, study_uid):
             return None

@@ -28,7 +28,7 @@ from meshpacs.query.reported_images import NOT_READ
 def check_misfiled(
     context: NodeContext, store: NoteStore, ownership: Ownership, study_uid: str
 ) -> None:
-    """Update the entry of one study in `Archive.misfiled`. For worker threads."""
+    """Update the entry of one study in `Visibility.misfiled`. For worker threads."""
     archive = context.archive
     origins = {
         origin_of(erasure.note)
@@ -41,12 +41,12 @@ def check_misfiled(
         if _has_patient_of(context, store, ownership, study_uid, origin)
     }
     readers = ownership.remaining_owners(study_uid) - denying if denying else None
-    if readers == archive.misfiled.get(study_uid):
+    if readers == archive.visibility.misfiled.get(study_uid):
         return
     if readers is None:
-        archive.misfiled.pop(study_uid, None)
+        archive.visibility.misfiled.pop(study_uid, None)
     else:
-        archive.misfiled[study_uid] = readers
+        archive.visibility.misfiled[study_uid] = readers
     context.revision.advance()
 
 
@@ -59,7 +59,7 @@ def _has_patient_of(
     images = {entry for entry in archive.study_entries(study_uid) if entry.modality not in NOT_READ}
     if not images or not images.isdisjoint(ownership.parts(study_uid).get(owner, ())):
         return False  # or that clinic has stored the study again
-    in_use = archive.correction(study_uid)
+    in_use = archive.corrections.of(study_uid)
     if any(
         rule in in_use and rule.changes_patient and signing_owner(ownership, signed) != owner
         for signed, rule in rules_in_force(store, study_uid)

@@ -285,7 +285,9 @@ class PatientCorrections(Component):
         run = context.executor.write if confirmed else context.executor.read
         views = []
         for uid, match in studies.items():
-            work = partial(context.archive.correct_patient, wanted[uid], confirmed=confirmed)
+            work = partial(
+                context.archive.corrections.correct_patient, wanted[uid], confirmed=confirmed
+            )
             changes = await run(work)
             if not changes.images:
                 continue
@@ -500,7 +502,7 @@ class PatientCorrections(Component):
         for match in rows:
             uid = study_uid_of(match)
             if uid in restricted or uid in opted_out:
-                preview = partial(archive.correct_patient, wanted[uid], confirmed=False)
+                preview = partial(archive.corrections.correct_patient, wanted[uid], confirmed=False)
                 changes = (await executor.read(preview)).differences
                 after = {**match.record, **{change.tag: change.used for change in changes}}
                 new_id = patient_id_in(after)

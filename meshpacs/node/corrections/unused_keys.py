@@ -13,9 +13,9 @@ async def forget_unused_keys(context: NodeContext, store: NoteStore, fetcher: Fe
     archive = context.archive
     if not store.table.notes.uses_study_keys:
         return
-    idle = [uid for uid in archive.locked if not fetcher.is_fetching(uid)]
+    idle = [uid for uid in archive.visibility.locked if not fetcher.is_fetching(uid)]
     for study_uid in await context.executor.read(archive.absent_studies, idle):
-        archive.set_locked(study_uid, is_locked=fetcher.is_fetching(study_uid))
+        archive.visibility.set_locked(study_uid, is_locked=fetcher.is_fetching(study_uid))
     if not (studies := await store.studies_with_keys(before_s=store.now_s - KEPT_S)):
         return
 

@@ -15,7 +15,7 @@ from meshpacs.node.corrections.views import VersionsView
 
 def was_corrected(context: NodeContext, corrections: Corrections, study_uid: str) -> bool:
     """Whether a study has a correction of its patient, or has had one."""
-    rules = *context.archive.correction(study_uid), *corrections.history(study_uid)
+    rules = *context.archive.corrections.of(study_uid), *corrections.history(study_uid)
     return _corrects_patient(rules)
 
 
@@ -23,7 +23,7 @@ def correcting_choices(
     context: NodeContext, corrections: Corrections, study_uid: str, view: VersionsView | None
 ) -> set[str]:
     """Those of "newer" and "first" that change the correction. `view` is None if none is listed."""
-    is_corrected = _corrects_patient(context.archive.correction(study_uid))
+    is_corrected = _corrects_patient(context.archive.corrections.of(study_uid))
     if view is not None and view.undecided:
         differs = any(tag_of(row.keyword) in PATIENT_TAGS for row in view.differences)
         is_other_image = view.same_image is False and not differs

@@ -147,7 +147,7 @@ class Resolver(Component):
             own = [note for note in notes if ownership.is_ours(origin_of(note))]
             if not (left := list(ownership.parts(study_uid).get(self._context.node, ()))):
                 # Without manifests, missing instances do not prove that they were erased.
-                is_known = self._context.archive.manifests(study_uid)
+                is_known = self._context.archive.manifests.of(study_uid)
                 own = [note for note in own if is_known or not parts_of(note)]
             return max(own, key=lambda note: note.at_s).reason if own else "", left
 
@@ -231,7 +231,7 @@ class Resolver(Component):
         if not all(ownership.is_restriction_erased(origin, study_uid) for origin in others):
             return 0
         # Without manifests, missing instances do not prove that they were erased.
-        if not self._context.archive.manifests(study_uid):
+        if not self._context.archive.manifests.of(study_uid):
             notes = [
                 note for note in notes if ownership.is_ours(origin_of(note)) and not parts_of(note)
             ]
@@ -247,7 +247,7 @@ class Resolver(Component):
         store = self._store
         notes = store.table.notes
         ever = notes.about(store.digest(uid), Act.CORRECT)
-        if not ever or uid in self._context.archive.locked:
+        if not ever or uid in self._context.archive.visibility.locked:
             return False
         corrections = [signed for signed in ever if not notes.ends(signed)]
         people, rules = self._corrected_patients(uid, corrections)
@@ -271,7 +271,7 @@ class Resolver(Component):
         """A study's present patients and its rules, from the archive or else from these notes."""
         archive = self._context.archive
         if here := archive.study_patients([study_uid]).get(study_uid):
-            return list(map(patient_in, here.records)), list(archive.correction(study_uid))
+            return list(map(patient_in, here.records)), list(archive.corrections.of(study_uid))
         # The home may be older than the study.
         own = (
             signed.note

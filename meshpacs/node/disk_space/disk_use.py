@@ -20,7 +20,7 @@ async def measure_disk_use(context: NodeContext, copies: Replicator) -> DiskUse:
         if archive.s3.is_on:
             backlog = archive.s3.backlog()
             on_disk = backlog.waiting_bytes + backlog.cached_bytes
-        used = archive.used_bytes()
+        used = archive.disk.used_bytes()
         on_disk = min(on_disk, used)
         # With a bucket or a compressing file system, all parts are taken to shrink alike.
         share = on_disk / max(stored, copies_bytes + cache_bytes, 1)
@@ -30,7 +30,7 @@ async def measure_disk_use(context: NodeContext, copies: Replicator) -> DiskUse:
             copies_bytes=copies_part,
             cache_bytes=cache_part,
             other_bytes=used - on_disk,
-            free_bytes=archive.free_bytes(),
+            free_bytes=archive.disk.free_bytes(),
             cache_waits_for=cache_waits_for,
         )
 

@@ -104,7 +104,7 @@ class OldStudies(Component):
         keeps = await self._standing_reasons()
         wanted_bytes = inf
         if selection.free_gb is not None:
-            free_bytes = await context.executor.read(context.archive.free_bytes)
+            free_bytes = await context.executor.read(context.archive.disk.free_bytes)
             wanted_bytes = selection.free_gb * 10**9 - free_bytes
         most = inf if selection.most is None else selection.most
         view = OldStudiesView(
@@ -203,7 +203,10 @@ class OldStudies(Component):
         return {
             **dict.fromkeys((await read(archive.studies_of, uncommitted)).values(), KeptFor.WORK),
             **dict.fromkeys(await self._in_work(), KeptFor.WORK),
-            **{conflict.study_uid: KeptFor.VERSIONS for conflict in await read(archive.conflicts)},
+            **{
+                conflict.study_uid: KeptFor.VERSIONS
+                for conflict in await read(archive.versions.conflicts)
+            },
             **dict.fromkeys(await read(lambda: list(self._kept_inside())), KeptFor.RESTRICTION),
         }
 

@@ -333,7 +333,9 @@ class ErasedCopies(Component):
             return is_erased(sop_uid, root) and own.covers(sop_uid, root)
 
         patient = patient_of(archive, study_uid)
-        if archive.studies_to_relabel([study_uid]):  # what stays must not keep an erased patient
+        if archive.corrections.studies_to_relabel(
+            [study_uid]
+        ):  # what stays must not keep an erased patient
             self._services.correct(study_uid, ())
         count = archive.hidden.hide(study_uid, name, is_erased, own.at_s * SECOND)
         if own.parts:  # also inactive versions that came later
@@ -436,7 +438,7 @@ class ErasedCopies(Component):
     ) -> int:
         """Show the hidden instances that are not erased, and count them. For a worker thread."""
         hidden = self._context.archive.hidden
-        if study_uid and not self._context.archive.manifests(study_uid):  # the index is new
+        if study_uid and not self._context.archive.manifests.of(study_uid):  # the index is new
             with suppress(PeerFault):  # the file is damaged
                 store = self._services.manifest_store
                 store.keep_stored(study_uid, hidden.manifests(name), withdrawn=True)
@@ -511,9 +513,9 @@ class ErasedCopies(Component):
         for note in (erasure.note for erasure in self._store.table.notes.erasures(study)):
             if origin_of(note) != node and not parts_of(note):
                 version = note.number if note.act == Act.ERASE else ALL_VERSIONS
-                archive.remove_manifests(study_uid, origin_of(note), version)
+                archive.manifests.remove(study_uid, origin_of(note), version)
         store.remove_erased_versions(study_uid)
-        archive.forget_correction(study_uid)
+        archive.corrections.forget(study_uid)
         return count + archive.hidden.delete(name)
 
     def _delete_damaged_databases(self) -> None:

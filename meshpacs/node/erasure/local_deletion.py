@@ -150,7 +150,7 @@ class LocalDeletion(Component):
     ) -> tuple[DeleteView, tuple[InstanceEntry, ...]]:
         """Count the instances that each member holds, and find those that no other member holds."""
         archive = self._context.archive
-        conflicts = await self._context.executor.read(archive.conflicts)
+        conflicts = await self._context.executor.read(archive.versions.conflicts)
         aside = {(c.sop_uid, c.aside) for c in conflicts if c.study_uid == study_uid}
         node = self._context.node
         own_contents = contents_of(entries)

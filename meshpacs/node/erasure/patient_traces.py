@@ -131,7 +131,7 @@ class PatientTraces(Component):
         """A study's patients, also as they were before a correction that gave them another ID."""
         context = self._context
         people = await self._patients.people_in(study_uid)
-        rules = await context.executor.read(context.archive.correction, study_uid)
+        rules = await context.executor.read(context.archive.corrections.of, study_uid)
         former = []
         for person, rule in product(people, rules):
             study = replace(person.study, record={**person.study.record, **rule.old_values})

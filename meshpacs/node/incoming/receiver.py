@@ -229,7 +229,7 @@ class TemporaryFile:
             await self._executor.write(self._flush)
 
     def _flush(self) -> None:
-        self._file = self._executor.archive.write_temporary(self._file, self._unwritten)
+        self._file = self._executor.archive.disk.write_temporary(self._file, self._unwritten)
         self._unwritten.clear()
 
     async def read(self, start: int, count: int) -> bytes:

@@ -372,8 +372,10 @@ class OpenStudy:
         return bool(series) and any(entry.series_uid in series for entry in self.entries())
 
     def is_replaced(self, image: tuple[str, Digest], *, origin: NodeId, since: str) -> bool:
-        """See `Archive.is_replaced`."""
-        return self._executor.archive.is_replaced(self.uid, image, origin=origin, since=since)
+        """See `InstanceVersions.is_replaced`."""
+        return self._executor.archive.versions.is_replaced(
+            self.uid, image, origin=origin, since=since
+        )
 
     # ------------------------------------------------------------ corrected
 
@@ -422,7 +424,7 @@ class OpenStudy:
         self._correction = with_originals(await self.correction(), Originals.NEVER)
 
     def _read_correction(self) -> Correction:
-        return self._executor.archive.applied_correction(self.uid)
+        return self._executor.archive.corrections.applied(self.uid)
 
     @asynccontextmanager
     async def data_set(

@@ -80,7 +80,7 @@ class AbsentStudies(Component):
     def _signed(self) -> set[str]:
         """The absent studies with a manifest of this clinic, even erased ones."""
         archive = self._context.archive
-        return archive.absent_studies_from((self._context.node, *archive.predecessors()))
+        return archive.absent_studies_from((self._context.node, *archive.visibility.predecessors()))
 
     def _unheard(self, report: CompletenessReport) -> tuple[str, ...]:
         silent = {member.node for member in report.asked if member.status is not Status.ANSWERED}

@@ -102,7 +102,7 @@ class CopyMaker(Component):
     def _free_bytes(self) -> int | None:
         archive = self._archive
         try:
-            return max(0, archive.free_bytes() - archive.keep_free_bytes - LOW_DISK_BYTES)
+            return max(0, archive.disk.free_bytes() - archive.disk.keep_free_bytes - LOW_DISK_BYTES)
         except ArchiveMissing:
             return None
 
@@ -117,7 +117,7 @@ class CopyMaker(Component):
 
         def needs_manifest(offer: StudyHolders) -> bool:
             study, _ = offer
-            if study.origin not in archive.manifests(study.study_uid):
+            if study.origin not in archive.manifests.of(study.study_uid):
                 return True
             return any(archive.marks(study.study_uid, offerer))  # they may have changed
 

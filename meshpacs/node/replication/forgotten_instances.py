@@ -35,9 +35,9 @@ async def relist_forgotten(
     Returns whether the holder has answered.
     """
     await context.executor.read(store.signed, study_uid)  # with the newest instances
-    before = await context.executor.read(context.archive.manifests, study_uid)
+    before = await context.executor.read(context.archive.manifests.of, study_uid)
     answers = await ask_manifests(context, store, study_uid, [holder], within_s=within_s)
-    after = await context.executor.read(context.archive.manifests, study_uid)
+    after = await context.executor.read(context.archive.manifests.of, study_uid)
     if before.get(context.node) != after.get(context.node):
         await on_relisted([study_uid])
     return holder in answers

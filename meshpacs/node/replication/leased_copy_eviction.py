@@ -34,8 +34,8 @@ class LeasedCopyEviction(Component):
         """
         archive = self._context.archive
         config = self._context.config.config
-        free = await self._context.executor.read(archive.free_bytes)
-        missing = archive.keep_free_bytes + LOW_DISK_BYTES - free
+        free = await self._context.executor.read(archive.disk.free_bytes)
+        missing = archive.disk.keep_free_bytes + LOW_DISK_BYTES - free
         held = await self._store.call(self._store.accepted.held_bytes)
         excess = max(held - config.copies_space_gib * GIB, missing)
         limit_day = self._moves.limit_day(Space(max(0, held - excess), held))

@@ -104,7 +104,7 @@ class Statements(Component):
         await self._apply_notes()
         is_own = asker == self._context.node
         withheld = () if is_own else await self._gate.withheld(OtherMember(asker))
-        if locked := self._context.archive.locked:  # no search has found them here
+        if locked := self._context.archive.visibility.locked:  # no search has found them here
             withheld = AnyOf(withheld, locked)
         absent = request.absent[:MAX_CONFIRMATIONS]
         return Confirmations(tuple([await self._confirm(*pair, withheld) for pair in absent]))

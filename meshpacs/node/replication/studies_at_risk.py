@@ -91,7 +91,7 @@ class StudiesAtRisk(Component):
             lambda: {
                 uid: record
                 for uid, record in lost.items()
-                if uid in uids and not find_rule(archive.correction(uid), record)
+                if uid in uids and not find_rule(archive.corrections.of(uid), record)
             }
         )
 

@@ -36,6 +36,6 @@ class StudyRules(Frozen, kw_only=True):
         """
         return (
             self.is_erased(study_uid)
-            and bool(archive.absent_studies([study_uid]) and archive.manifests(study_uid))
+            and bool(archive.absent_studies([study_uid]) and archive.manifests.of(study_uid))
             and not self.ownership.looks_after(study_uid)
         )

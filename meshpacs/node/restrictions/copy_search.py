@@ -154,7 +154,7 @@ class CopySearch(Component):
         """This clinic's absent studies, unless it has erased or restricted them. For threads."""
         archive = self._context.archive
         notes = self._notes.table.notes
-        ours = self._context.node, *archive.predecessors()
+        ours = self._context.node, *archive.visibility.predecessors()
 
         def is_withdrawn(uid: str) -> bool:
             study = self._notes.digest(uid)

@@ -89,7 +89,10 @@ class CoveredStudies(Component):
                 return Coverage()
             archive = self._context.archive
             begun, ended = archive.transactions
-            readable = self._store.table.revision, archive.locked  # both change with a new key
+            readable = (
+                self._store.table.revision,
+                archive.visibility.locked,
+            )  # both change with a new key
             key = state, now, self._resolver.state(), ended, readable
             if self._coverage[0] != key or begun != ended:
                 self._find_uids(ended)
@@ -139,7 +142,7 @@ class CoveredStudies(Component):
         """
         archive = self._context.archive
         node = self._context.node
-        is_open = archive.lacks_manifests()
+        is_open = archive.manifests.may_be_lost()
         for study in archive.patient_studies(found.ids if is_open else ()):
             patients = found.covering(self._resolver.with_issuer(study.patient, node))
             if patients and not study.origins and study.study_uid not in found.studies:
@@ -226,7 +229,7 @@ class CoveredStudies(Component):
         corrections = filter(self.is_open, notes.about(signed.note.about, Act.CORRECT))
         # The lock follows such a note only after some seconds.
         is_unread = any(self._store.lacks_key(study_uid, note) for note in corrections)
-        if study is None or is_unread or study_uid in archive.locked:
+        if study is None or is_unread or study_uid in archive.visibility.locked:
             return None
         ids = [patient for patient in map(patient_id_in, study.records) if patient.number]
         return self._as_known_here(min(ids), NodeId(signed.note.by)) if ids else None

@@ -358,7 +358,7 @@ class PatientStudies(Component):
 
     def _present_patients(self, study_uid: str) -> list[Demographics]:
         """The patients of a study; none if it is not in this archive, or locked."""
-        if study_uid in self._context.archive.locked:
+        if study_uid in self._context.archive.visibility.locked:
             return []
         study = self._context.archive.study_patients([study_uid]).get(study_uid)
         return list(map(patient_of, study.records if study else ()))

@@ -81,7 +81,7 @@ class Recipients(Component):
             case No.OPTED_OUT:
                 return self._opted_out.of_any_owner()
             case No.RETURNED:
-                return self._context.archive.returned()
+                return self._context.archive.visibility.returned()
             case No.UNRELEASED:
                 return self._unreleased
             case No.NO_CONSENT:
@@ -118,7 +118,7 @@ class Recipients(Component):
     async def withheld(self, to: Recipient) -> Collection[str]:
         """The studies that a recipient must not get. This is a rule of the gate."""
         if isinstance(to, gate.LocalUser):  # each image asks, so nothing else is looked up
-            return () if to.upkeep else self._context.archive.returned()
+            return () if to.upkeep else self._context.archive.visibility.returned()
         reasons = BINDING[type(to)]
         if No.OPTED_OUT in reasons:
             return await self._context.executor.read(self.studies, *reasons)

@@ -104,8 +104,8 @@ class StudyRestore(Mutable):
         result.present += len(study.images) - len(lacking)
         for origin, (version, signed) in study.manifests.items():
             if lacking or version > decisions.erasure(study.uid, origin).version:
-                archive.keep_manifest(study.uid, origin, version, signed)
-        stored = archive.manifests(study.uid)
+                archive.manifests.keep(study.uid, origin, version, signed)
+        stored = archive.manifests.of(study.uid)
         study.add_manifests((origin, *manifest) for origin, manifest in stored.items())
         erased = decisions.erased(study)
         wanted = []

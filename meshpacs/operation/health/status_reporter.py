@@ -395,7 +395,7 @@ class StatusReporter(Component):
             disk_free_bytes=disk.free_bytes,
             repaired=archive.repaired.sentences + ((torn,) if torn else ()),
             disk=disk.state,
-            disk_keep_free_bytes=archive.keep_free_bytes,
+            disk_keep_free_bytes=archive.disk.keep_free_bytes,
             disk_sync_p95_us=disk.sync_p95_us,
             disk_use=await self.disk_use() if counts.bytes else None,
             checked=archive.is_checked,

@@ -52,7 +52,7 @@ async def _recover(
     """Ask the members that are not in `asked` yet, and add those that answer."""
     archive = context.archive
     executor = context.executor
-    if not await executor.read(archive.lacks_manifests):
+    if not await executor.read(archive.manifests.may_be_lost):
         return None
     studies = await executor.read(archive.study_uids)
     members = [
@@ -72,7 +72,7 @@ async def _recover(
         for study in studies:
             if not erasures.is_erased(study):  # one by one, so that a stop need not wait long
                 await executor.write(services.manifest_store.list_held, study)
-        await executor.write(archive.note_manifests_complete)
+        await executor.write(archive.manifests.note_complete)
         log.info("manifests_recovered", studies=len(studies), members=len(members))
         return None
     return RETRY

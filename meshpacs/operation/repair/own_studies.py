@@ -157,7 +157,7 @@ class OwnStudies(Component):
         archive = self._context.archive
         node = self._context.node
         is_wanted = study in lost or self._ownership.is_incomplete(study)
-        stored = None if is_wanted else archive.manifests(study).get(node)
+        stored = None if is_wanted else archive.manifests.of(study).get(node)
         here = {entry.sop_uid for entry in archive.study_entries(study)}
 
         def is_known(manifest: Manifest) -> bool:

@@ -92,7 +92,7 @@ class S3Service:
     def _keep_inside(self, study_uid: str) -> None:
         """Withhold a study that only the bucket has: it may be migrated and not released."""
         archive = self._context.archive
-        if archive.absent_studies([study_uid]) and not archive.manifests(study_uid):
+        if archive.absent_studies([study_uid]) and not archive.manifests.of(study_uid):
             self._unreleased.add(study_uid)
 
     @property
@@ -138,7 +138,7 @@ class S3Service:
             self._backlog = self._s3.backlog()
             self._counted = transactions
         backlog = self._backlog
-        missing = archive.keep_free_bytes + CACHE_YIELDS_BYTES - archive.free_bytes()
+        missing = archive.disk.keep_free_bytes + CACHE_YIELDS_BYTES - archive.disk.free_bytes()
         self._is_short = missing > backlog.cached_bytes
         excess = backlog.waiting_bytes + backlog.cached_bytes - int(config.s3_cache_gib * GIB)
         if config.s3 and backlog.cached_bytes and max(excess, missing) > 0:

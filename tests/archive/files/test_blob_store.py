@@ -101,7 +101,7 @@ def test_only_instances_are_refused_when_the_space_kept_free_is_reached(
     with pytest.raises(DiskReserveReached):
         begin(archive.stage("s"), LARGE, "1.2.5", 1)
     with pytest.raises(DiskReserveReached):
-        archive.check_disk()
+        archive.disk.check()
     assert list((archive.folder / "arriving").iterdir()) == []
     archive.keep_boot(b"n", 1)
     (entry,) = archive.study_entries("1.2.3.1")
@@ -109,7 +109,7 @@ def test_only_instances_are_refused_when_the_space_kept_free_is_reached(
     archive.remove_study("1.2.3.1", [entry])
     disk.free = KEEP + MIB
     take(archive, instance("1.2"))
-    archive.check_disk()
+    archive.disk.check()
 
 
 def test_a_disk_is_full_when_an_instance_of_1_mib_does_not_fit(
@@ -118,7 +118,7 @@ def test_a_disk_is_full_when_an_instance_of_1_mib_does_not_fit(
     disk.free = KEEP + MIB - 1
     take(archive, instance("1.1"))
     with pytest.raises(DiskReserveReached, match=r"no room for an instance of 1\.0 MiB"):
-        archive.check_disk()
+        archive.disk.check()
 
 
 def test_an_instance_of_unknown_size_is_refused_while_it_is_received(
@@ -154,7 +154,7 @@ def test_a_disk_whose_free_space_cannot_be_read_is_a_mesh_error(
 ) -> None:
     disk.error = errno.EACCES
     with pytest.raises(DiskReadOnly):
-        archive.require_space(1, "something")
+        archive.disk.require_space(1, "something")
     with pytest.raises(DiskReadOnly):
         take(archive, instance("1.1"))
 
@@ -214,14 +214,14 @@ def test_an_incomplete_reserve_is_completed(tmp_path: Path, disk: Disk) -> None:
 
 
 def test_instances_may_not_use_the_space_of_a_missing_reserve(archive: Archive, disk: Disk) -> None:
-    assert archive.keep_free_bytes == KEEP
+    assert archive.disk.keep_free_bytes == KEEP
     (archive.folder / "reserve").unlink()
-    assert archive.keep_free_bytes == KEEP + RESERVE_FILE_BYTES
+    assert archive.disk.keep_free_bytes == KEEP + RESERVE_FILE_BYTES
     disk.free = KEEP + RESERVE_FILE_BYTES - 1
     with pytest.raises(DiskReserveReached):
         take(archive, instance("1.1"))
     disk.free += 1
-    archive.maintain_free_space()
+    archive.disk.maintain_free_space()
     disk.free -= RESERVE_FILE_BYTES
     take(archive, instance("1.1"))
 
@@ -231,22 +231,22 @@ def test_the_log_of_the_index_is_truncated_when_little_space_is_free(
 ) -> None:
     take(archive, instance("1.1"))
     log = archive.folder / "index.sqlite-wal"
-    archive.maintain_free_space()
+    archive.disk.maintain_free_space()
     assert log.stat().st_size > 0
     disk.free = KEEP + RESERVE_FILE_BYTES - 1
-    archive.maintain_free_space()
+    archive.disk.maintain_free_space()
     assert log.stat().st_size == 0
     take(archive, instance("1.2"))
     disk.error = errno.EIO
-    archive.maintain_free_space()  # ignores errors
+    archive.disk.maintain_free_space()  # ignores errors
     assert archive.counts().instances == 2
 
 
 def test_without_space_to_keep_free_there_is_no_reserve(tmp_path: Path, disk: Disk) -> None:
     with Archive.open(tmp_path) as archive:
         disk.free = 0
-        archive.require_space(10**9, "anything")
-        archive.maintain_free_space()
+        archive.disk.require_space(10**9, "anything")
+        archive.disk.maintain_free_space()
         assert not (tmp_path / "reserve").exists()
 
 

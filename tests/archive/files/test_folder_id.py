@@ -124,7 +124,7 @@ def test_nothing_is_found_stored_or_lost_while_the_folder_of_a_running_node_is_m
         (entry,) = archive.study_entries(archive.study_uids()[0])
         (home / "archive").rename(home / "disk")
         for work in (
-            archive.check_disk,
+            archive.disk.check,
             archive.counts,
             lambda: archive.search(Query(Level.STUDY)),
             lambda: Contents(archive).read_leaf(entry.root, 0),

@@ -60,7 +60,7 @@ def works(archive):
     take(archive, instance("1.3"))
     for sop in ("1.4", "1.5"):
         store(archive, dataset(sop), sop)
-    archive.check_disk()
+    archive.disk.check()
     assert archive.hidden.count("erased") == 1
     assert (archive.counts().instances, archive.losses()) == (4, ())
 
@@ -151,7 +151,7 @@ def test_images_are_refused_if_either_disk_is_full(home, tmp_path, monkeypatch, 
         monkeypatch.setattr(
             shutil, "disk_usage", lambda at: SimpleNamespace(free=10**12 * (at != tmp_path / full))
         )
-        for work in (archive.check_disk, lambda: take(archive, instance("1.3"))):
+        for work in (archive.disk.check, lambda: take(archive, instance("1.3"))):
             with pytest.raises(DiskFull, match=f"disk of {tmp_path / full},"):
                 work()
 
@@ -161,11 +161,11 @@ def test_the_check_of_the_disk_fails_where_an_image_would(home, disk, monkeypatc
         with monkeypatch.context() as patch:
             patch.setattr(os, "access", lambda path, _: not str(path).endswith("blobs/7f"))
             with pytest.raises(DiskReadOnly):
-                archive.check_disk()
+                archive.disk.check()
         move(home / "archive", disk, ["fetched"])
         (home / "archive/fetched").symlink_to(disk / "fetched")
         with pytest.raises(Unavailable, match="different disks"):
-            archive.check_disk()
+            archive.disk.check()
 
 
 def test_a_damaged_index_stays_on_its_disk_and_is_rebuilt(home, disk):

@@ -140,7 +140,7 @@ def test_of_two_conflicting_instances_the_first_one_is_visible_after_a_power_cut
     with power_cut(archive, both) as left:
         (_, entry) = left.study_entries(STUDY)
         assert Contents(left).read_leaf(entry.root, 0).endswith(b"\0\0")
-        (conflict,) = left.conflicts()
+        (conflict,) = left.versions.conflicts()
         assert conflict.came_from == "MODALITY"
 
 

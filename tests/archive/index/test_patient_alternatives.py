@@ -86,7 +86,7 @@ def test_a_strangers_name_finds_only_his_images(archive):
 
 def test_a_corrected_name_finds_nothing(archive):
     renamed = PatientCorrection(STUDY, {PATIENT_NAME: "Kastel^Irma"}, lambda _: True, "00")
-    archive.correct_patient(renamed)
+    archive.corrections.correct_patient(renamed)
     assert found(archive, "PatientName=Q*") == []
 
 

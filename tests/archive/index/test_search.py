@@ -390,13 +390,13 @@ def test_names_are_found_in_any_case_accent_and_script(real: Archive) -> None:
 
 
 def test_the_latest_manifest_of_each_origin_is_stored(archive: Archive) -> None:
-    assert archive.keep_manifest("1.1", b"a", 2, b"two")
-    assert not archive.keep_manifest("1.1", b"a", 2, b"other")
-    assert not archive.keep_manifest("1.1", b"a", 1, b"one")
-    assert archive.keep_manifest("1.1", b"b", 1, b"b one")
-    assert archive.keep_manifest("1.1", b"a", 3, b"three")
-    assert archive.manifests("1.1") == {b"a": (3, b"three"), b"b": (1, b"b one")}
-    assert archive.manifests("1.2") == {}
+    assert archive.manifests.keep("1.1", b"a", 2, b"two")
+    assert not archive.manifests.keep("1.1", b"a", 2, b"other")
+    assert not archive.manifests.keep("1.1", b"a", 1, b"one")
+    assert archive.manifests.keep("1.1", b"b", 1, b"b one")
+    assert archive.manifests.keep("1.1", b"a", 3, b"three")
+    assert archive.manifests.of("1.1") == {b"a": (3, b"three"), b"b": (1, b"b one")}
+    assert archive.manifests.of("1.2") == {}
 
 
 def test_the_last_boot_number_of_a_member_is_stored(tmp_path: Path) -> None:
@@ -424,7 +424,7 @@ def test_a_fetched_patient_id_gets_the_issuer_of_the_member_where_it_was_receive
             file = instance(f"{study}.1", study=study, PatientID="7", PatientName="A")
             take(archive, file, own=False)
             for origin in origins:
-                archive.keep_manifest(study, origin, 1, b"")
+                archive.manifests.keep(study, origin, 1, b"")
         rows = archive.search(Query(Level.STUDY)).rows
         found = [row.record.get(ISSUER, ()) for row in rows]
         assert found == [("SUED",), (), (), ()]

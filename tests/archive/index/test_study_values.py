@@ -103,7 +103,7 @@ def test_only_the_present_instances_decide(instances, data):
             archive.hidden.restore("x")
             assert shown(archive) == of_all
             renamed = PatientCorrection(STUDY, {PATIENT_NAME: "Roe^Jane"}, lambda _: True, "00")
-            archive.correct_patient(renamed)
+            archive.corrections.correct_patient(renamed)
             assert shown(archive) == of_all
         (folder / "a/index.sqlite").unlink()
         with opened(folder / "a") as archive:

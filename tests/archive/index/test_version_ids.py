@@ -70,7 +70,7 @@ def test_a_received_version_counts_only_until_one_is_chosen(archive, newer, left
 def test_a_corrected_id_finds_nothing(archive):
     add_copy(archive, "W77")
     old, new = (pack_values(number) for number in ("W77", "W78"))
-    assert archive.use_correction(STUDY, (Rule(old, new),), "")
+    assert archive.corrections.use(STUDY, (Rule(old, new),), "")
     assert not found(archive, "W77")
 
 

@@ -394,12 +394,12 @@ def test_a_lost_index_is_rebuilt_from_bucket_and_disk_but_not_from_the_disk_alon
 
 
 def test_an_index_that_is_rebuilt_from_the_bucket_knows_the_owners(site):
-    site.archive.keep_manifest(STUDY, b"first", 1, b"signed")
+    site.archive.manifests.keep(STUDY, b"first", 1, b"signed")
     take(site.archive, image(1), own=False)
     take(site.archive, image(2), own=False)
     site.put_away(image(2))
     site.restart(lose_index=True)
-    assert site.archive.manifests(STUDY) == {b"first": (1, b"signed")}
+    assert site.archive.manifests.of(STUDY) == {b"first": (1, b"signed")}
     assert [entry.sop_uid for entry in site.archive.own_entries(STUDY)] == ["1.2"]
 
 

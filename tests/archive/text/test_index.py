@@ -129,7 +129,7 @@ REMOVALS: dict[str, Callable[[Archive], object]] = {
     "deleted": lambda a: a.remove_study("2.25.3", a.study_entries("2.25.3")),
     "erased": lambda a: a.hidden.hide("2.25.3", "name", lambda *_: True),
     "rejected": lambda a: a.hidden.hide("2.25.3", "name", lambda uid, _: uid.endswith(".2")),
-    "corrected": lambda a: a.correct_patient(
+    "corrected": lambda a: a.corrections.correct_patient(
         PatientCorrection("2.25.3", {PATIENT_NAME: "Right^Name"}, lambda _: True, "00")
     ),
 }

@@ -41,7 +41,7 @@ def archive(tmp_path: Path) -> Iterator[Archive]:
 def send(archive: Archive, sop: str, name: str, number: str = "7", **more: object) -> StoreOutcome:
     data = dataset(sop, PatientName=name, PatientID=number, **more)  # type: ignore[arg-type]
     outcome = store(archive, data, sop).outcome
-    archive.correct_resent_studies()
+    archive.versions.correct_resent_studies()
     return outcome
 
 
@@ -52,7 +52,7 @@ def names(archive: Archive, level: Level = Level.STUDY) -> list[str]:
 def delivered(archive: Archive, sop: str, *, whole: bool = False) -> bytes:
     entry = archive.instance(sop).entry
     assert entry is not None
-    data = Contents(archive).read_corrected(entry.content, archive.correction(STUDY))
+    data = Contents(archive).read_corrected(entry.content, archive.corrections.of(STUDY))
     return data if whole else without_originals(data)
 
 
@@ -67,7 +67,7 @@ def test_a_study_that_its_device_sends_again_gets_the_new_name(archive: Archive)
     assert send(archive, "1.1", "Muster^Eva") is StoreOutcome.UNCHANGED
     assert archive.study_entries(STUDY) == before
     assert len(blobs(archive.folder)) == 4
-    archive.set_published(*archive.unpublished_corrections()[0])
+    archive.corrections.set_published(*archive.corrections.unpublished()[0])
     assert len(blobs(archive.folder)) == 2  # the correction says the same as the others
     assert archive.counts().conflicts == 0
     for sop in ("1.1", "1.2"):
@@ -95,7 +95,7 @@ def test_only_the_images_that_came_again_get_the_new_name_if_some_did_not(archiv
         send(archive, sop, "A")
     send(archive, "1.1", "B", "8")
     assert names(archive) == ["A"]
-    archive.use_versions(STUDY, newer=True)
+    archive.versions.use(STUDY, newer=True)
     assert sorted(names(archive)) == ["A", "B"]
     assert b"B" in delivered(archive, "1.1")
     assert delivered(archive, "1.2") == dataset("1.2", PatientName="A", PatientID="7")
@@ -106,7 +106,7 @@ def test_images_that_get_different_names_need_a_decision(archive: Archive) -> No
         send(archive, sop, name)
     assert names(archive) == ["A"]
     assert archive.counts().conflicts == 2
-    archive.use_versions(STUDY, newer=True)
+    archive.versions.use(STUDY, newer=True)
     assert [b"Roe" in delivered(archive, sop) for sop in ("1.1", "1.2")] == [False, True]
 
 
@@ -123,9 +123,9 @@ def test_a_study_that_came_again_just_before_a_stop_is_corrected_after_the_start
     for name in ("A", "B", "C"):
         store(archive, dataset("1.1", PatientName=name), "1.1")
         archive._storage.resent.clear()
-        while archive.settle_old_conflicts():
+        while archive.versions.settle_old_conflicts():
             pass
-        archive.correct_resent_studies()
+        archive.versions.correct_resent_studies()
         assert names(archive) == [name]
 
 
@@ -136,7 +136,7 @@ def test_another_ae_cannot_correct_a_study(archive: Archive) -> None:
         writer.write(data)
         assert writer.commit().outcome is StoreOutcome.CONFLICT
     archive._storage.resent[STUDY] = None
-    archive.correct_resent_studies()
+    archive.versions.correct_resent_studies()
     assert names(archive) == ["A"]
 
 
@@ -155,13 +155,13 @@ def test_another_device_or_another_image_needs_a_decision(archive: Archive) -> N
     send(archive, "1.2", "Mutser^Eva")
     assert send(archive, "1.2", "Muster^Eva", pixels=b"\0\0") is StoreOutcome.CONFLICT
     assert names(archive) == ["Mutser^Eva"]
-    (study,) = archive.versions()
+    (study,) = archive.versions.studies()
     assert (study.undecided, study.same_image) == (2, True)
     assert [(d.tag, d.used, d.other) for d in study.differences] == [
         (NAME, ("Mutser^Eva",), ("Muster^Eva",))
     ]
     with pytest.raises(LocalFault, match="no version was chosen"):
-        archive.remove_versions(STUDY)
+        archive.versions.remove(STUDY)
 
 
 @pytest.mark.parametrize("corrections", [CorrectionPolicy.FIRST, CorrectionPolicy.ASK])
@@ -173,7 +173,7 @@ def test_the_first_description_stays_if_the_administrator_wants_it(
         assert send(archive, "1.1", "Muster^Eva") is StoreOutcome.CONFLICT
         assert names(archive) == ["Mutser^Eva"]
         assert archive.counts().conflicts == (corrections is CorrectionPolicy.ASK)
-        assert archive.use_versions(STUDY, newer=True) == 1
+        assert archive.versions.use(STUDY, newer=True) == 1
         assert names(archive) == ["Muster^Eva"]
 
 
@@ -181,7 +181,7 @@ def test_a_name_is_corrected_whose_character_set_was_declared_wrongly(archive: A
     for term, shown in ((b"ISO_IR 100", "MÃ¼ller"), (b"ISO_IR 192", "Müller")):
         more = {0x0008_0005: ("CS", term), NAME: ("PN", "Müller".encode())}
         store(archive, dataset("1.1", PatientID="7", more=more), "1.1")
-        archive.correct_resent_studies()
+        archive.versions.correct_resent_studies()
         assert names(archive) == [shown]
     assert "Müller".encode("latin_1") in delivered(archive, "1.1")
 
@@ -191,8 +191,8 @@ def test_each_series_gets_its_own_correction(archive: Archive) -> None:
         for sop, text in (("1.1", "same"), ("1.2", description)):
             texts = {"PatientName": name, "SeriesDescription": text}
             store(archive, dataset(sop, series=f"2.{sop}", **texts), sop)
-    archive.correct_resent_studies()
-    archive.set_published(*archive.unpublished_corrections()[0])
+    archive.versions.correct_resent_studies()
+    archive.corrections.set_published(*archive.corrections.unpublished()[0])
     assert len(blobs(archive.folder)) == 2
     assert b"same" in delivered(archive, "1.1")
     assert b"new" in delivered(archive, "1.2")
@@ -204,10 +204,10 @@ def test_a_large_image_is_corrected_without_reading_it_whole(archive: Archive) -
             pixels = bytes(range(256)) * 10_000
             data = dataset(sop, PatientName=name, PatientID="7", pixels=pixels, syntax=syntax)
             store(archive, data, sop, syntax)
-            archive.correct_resent_studies()
+            archive.versions.correct_resent_studies()
         entry = archive.instance(sop).entry
         assert entry is not None
-        correction = archive.correction(STUDY)
+        correction = archive.corrections.of(STUDY)
         found = Contents(archive).read_corrected_beginning(entry.content, correction)
         assert found is not None
         beginning, following = found
@@ -224,29 +224,29 @@ def test_an_image_with_another_time_of_creation_is_kept_and_corrects_nothing(
 ) -> None:
     for time in ("120000", "130000"):
         send(archive, "1.1", "A", more={0x0008_0013: ("TM", time.encode())})
-    assert archive.unpublished_corrections() == ()
-    (study,) = archive.versions()
+    assert archive.corrections.unpublished() == ()
+    (study,) = archive.versions.studies()
     assert (study.undecided, study.kept, study.corrected) == (0, 1, False)
-    archive.use_versions(STUDY, newer=True)
+    archive.versions.use(STUDY, newer=True)
     assert b"130000" in delivered(archive, "1.1")
 
 
 def test_notes_that_say_what_is_in_use_change_nothing(archive: Archive) -> None:
     send(archive, "1.1", "A")
     send(archive, "1.1", "B")
-    archive.set_published(*archive.unpublished_corrections()[0])
-    assert not archive.use_correction(STUDY, archive.correction(STUDY), "")
+    archive.corrections.set_published(*archive.corrections.unpublished()[0])
+    assert not archive.corrections.use(STUDY, archive.corrections.of(STUDY), "")
 
 
 def test_a_correction_that_another_clinic_has_withdrawn_can_be_used_again(archive: Archive) -> None:
     send(archive, "1.1", "A")
     send(archive, "1.1", "B")
-    archive.set_published(*archive.unpublished_corrections()[0])
-    assert archive.use_correction(STUDY, (), "")
+    archive.corrections.set_published(*archive.corrections.unpublished()[0])
+    assert archive.corrections.use(STUDY, (), "")
     assert names(archive) == ["A"]
-    archive.use_versions(STUDY, newer=True)
+    archive.versions.use(STUDY, newer=True)
     assert names(archive) == ["B"]
-    assert [study.corrected for study in archive.versions()] == [True]
+    assert [study.corrected for study in archive.versions.studies()] == [True]
 
 
 def test_a_correction_that_notes_cannot_hold_is_not_replaced_by_an_older_one(
@@ -254,22 +254,22 @@ def test_a_correction_that_notes_cannot_hold_is_not_replaced_by_an_older_one(
 ) -> None:
     send(archive, "1.1", "A")
     send(archive, "1.1", "B")
-    older = archive.correction(STUDY)
-    archive.set_published(*archive.unpublished_corrections()[0])
+    older = archive.corrections.of(STUDY)
+    archive.corrections.set_published(*archive.corrections.unpublished()[0])
     send(archive, "1.1", "C", PatientComments="long")
-    archive.set_published(*archive.unpublished_corrections()[0], whole=False)
-    assert not archive.use_correction(STUDY, older, "")
+    archive.corrections.set_published(*archive.corrections.unpublished()[0], whole=False)
+    assert not archive.corrections.use(STUDY, older, "")
     assert names(archive) == ["C"]
 
 
 def test_a_deleted_study_leaves_no_name_behind(archive: Archive) -> None:
     send(archive, "1.1", "Mutser^Eva")
     send(archive, "1.1", "Muster^Eva")
-    archive.set_published(*archive.unpublished_corrections()[0])
-    archive.forget_correction(STUDY)
-    assert archive.correction(STUDY)  # the study is still here
+    archive.corrections.set_published(*archive.corrections.unpublished()[0])
+    archive.corrections.forget(STUDY)
+    assert archive.corrections.of(STUDY)  # the study is still here
     archive.remove_study(STUDY, archive.study_entries(STUDY))
-    assert archive.correction(STUDY) == ()
+    assert archive.corrections.of(STUDY) == ()
 
 
 def test_a_choice_can_be_changed_until_the_other_versions_are_removed(archive: Archive) -> None:
@@ -280,22 +280,22 @@ def test_a_choice_can_be_changed_until_the_other_versions_are_removed(archive: A
         for n, p in (("Mutser^Eva", b"\1\2\3\4"), ("Muster^Eva", b"\0\0"))
     )
     for choice, expected in ((True, newer), (False, first), (True, newer), (True, newer)):
-        assert archive.use_versions(STUDY, newer=choice) == 1
+        assert archive.versions.use(STUDY, newer=choice) == 1
         assert delivered(archive, "1.1") == expected
         assert archive.counts().conflicts == 0
-        assert [s.kept for s in archive.versions()] == [1]
+        assert [s.kept for s in archive.versions.studies()] == [1]
     assert names(archive) == ["Muster^Eva"]
-    assert archive.remove_versions(STUDY) == 1
+    assert archive.versions.remove(STUDY) == 1
     assert len(blobs(archive.folder)) == 1
-    assert archive.versions() == ()
+    assert archive.versions.studies() == ()
     with pytest.raises(LocalFault, match="only one version"):
-        archive.use_versions(STUDY, newer=False)
+        archive.versions.use(STUDY, newer=False)
 
 
 def test_exported_files_have_the_new_name(archive: Archive, tmp_path: Path) -> None:
     send(archive, "1.1", "Mutser^Eva")
     send(archive, "1.1", "Muster^Eva")
-    entries, correction = archive.study_entries(STUDY), archive.correction(STUDY)
+    entries, correction = archive.study_entries(STUDY), archive.corrections.of(STUDY)
     for _ in range(2):
         assert export_study(Contents(archive), entries, tmp_path / "out", correction) == 1
     (file,) = (path for path in (tmp_path / "out").rglob("*") if path.is_file())
@@ -318,7 +318,7 @@ def test_one_choice_decides_about_all_versions_of_an_image(tmp_path: Path) -> No
     with Archive.open(tmp_path, corrections=CorrectionPolicy.ASK) as archive:
         for name in ("A", "B", "C"):
             send(archive, "1.1", name)
-        archive.use_versions(STUDY, newer=True)
+        archive.versions.use(STUDY, newer=True)
         assert names(archive) == ["C"]
         assert archive.counts().conflicts == 0
 
@@ -327,7 +327,7 @@ def test_a_correction_can_be_withdrawn_and_used_again(archive: Archive) -> None:
     send(archive, "1.1", "Mutser^Eva")
     send(archive, "1.1", "Muster^Eva")
     for newer, name in ((False, "Mutser^Eva"), (True, "Muster^Eva")):
-        archive.use_versions(STUDY, newer=newer)
+        archive.versions.use(STUDY, newer=newer)
         assert names(archive) == [name]
         assert name.encode() in delivered(archive, "1.1")
 
@@ -349,7 +349,7 @@ def test_a_version_that_was_kept_inactive_replaces_a_lost_one_when_it_comes_agai
 def test_the_choice_survives_the_loss_of_the_index(archive: Archive) -> None:
     send(archive, "1.1", "Mutser^Eva")
     send(archive, "1.1", "Muster^Eva", pixels=b"\0\0")
-    archive.use_versions(STUDY, newer=True)
+    archive.versions.use(STUDY, newer=True)
     archive.close()
     for file in archive.folder.glob("index.sqlite*"):
         file.unlink()

@@ -29,7 +29,7 @@ def test_the_same_image_in_another_transfer_syntax_changes_nothing(
         archive, instance(syntax=syntax, pixels=b"\2\1\4\3" if syntax == BIG else b"\1\2\3\4")
     )
     assert again.outcome is StoreOutcome.UNCHANGED
-    assert archive.conflicts() == ()
+    assert archive.versions.conflicts() == ()
     assert not archive.instance("1.2.3").in_conflict
     assert archive.study_entries("1.2.3.1") == (first.entry,)
     assert len(blobs(archive.folder)) == 1
@@ -64,7 +64,7 @@ def test_another_value_is_a_conflict(archive: Archive) -> None:
     assert take(archive, instance(pixels=b"\1\2\3\5")).outcome is StoreOutcome.CONFLICT
     assert archive.instance("1.2.3").in_conflict
     assert archive.counts().conflicts == 1
-    assert [conflict.equal for conflict in archive.conflicts()] == [False]
+    assert [conflict.equal for conflict in archive.versions.conflicts()] == [False]
 
 
 def test_a_fetched_image_that_arrives_in_another_encoding_becomes_own(archive: Archive) -> None:
@@ -85,7 +85,7 @@ def test_what_other_members_list_is_kept_without_a_conflict(archive: Archive) ->
     stage.close()
     report = archive.adopt("all")
     assert (report.stored, report.unchanged, report.conflicts) == (0, 1, ())
-    assert [(c.aside, c.equal) for c in archive.conflicts()] == [(entry.content, True)]
+    assert [(c.aside, c.equal) for c in archive.versions.conflicts()] == [(entry.content, True)]
     assert archive.counts().conflicts == 0
     assert not archive.instance("1.2.3").in_conflict
     assert len(blobs(archive.folder)) == 2
@@ -100,10 +100,10 @@ def test_conflicts_of_earlier_versions_are_settled(
             take(archive, instance(f"1.{n}"))
             take(archive, instance(f"1.{n}", syntax=IMPLICIT, pixels=b"\1\2\3\4" if n else b"\0\0"))
     assert archive.counts().conflicts == 20
-    assert archive.settle_old_conflicts()
-    assert not archive.settle_old_conflicts()
-    assert [conflict.sop_uid for conflict in archive.conflicts()] == ["1.0"]
-    assert not archive.settle_old_conflicts()
+    assert archive.versions.settle_old_conflicts()
+    assert not archive.versions.settle_old_conflicts()
+    assert [conflict.sop_uid for conflict in archive.versions.conflicts()] == ["1.0"]
+    assert not archive.versions.settle_old_conflicts()
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -134,7 +134,7 @@ def test_an_added_issuer_that_an_earlier_release_has_compared_is_settled(tmp_pat
         archive._storage.index.execute("INSERT INTO facts VALUES ('compared', 1)")
     with Archive.open(tmp_path / "archive", issuer="WEST") as archive:
         assert archive.counts().conflicts == 1
-        archive.settle_old_conflicts()
+        archive.versions.settle_old_conflicts()
         assert archive.counts().conflicts == 0
 
 

@@ -47,7 +47,7 @@ def correct(
         lambda record: not number or first_text(record, NUMBER) == number,
         "ab" * 32,
     )
-    return archive.correct_patient(wanted, confirmed=confirmed)
+    return archive.corrections.correct_patient(wanted, confirmed=confirmed)
 
 
 def patients(archive: Archive) -> set[tuple[str, ...]]:
@@ -58,7 +58,7 @@ def patients(archive: Archive) -> set[tuple[str, ...]]:
 def delivered(archive: Archive, sop: str) -> pydicom.Dataset:
     entry = archive.instance(sop).entry
     assert entry is not None
-    data = Contents(archive).read_corrected(entry.content, archive.correction(STUDY))
+    data = Contents(archive).read_corrected(entry.content, archive.corrections.of(STUDY))
     return pydicom.dcmread(io.BytesIO(part10(data, entry.transfer_syntax, sop)))
 
 
@@ -82,7 +82,7 @@ def test_a_study_has_the_typed_values_until_they_are_withdrawn(archive: Archive)
     assert patients(archive) == {("Muster^Eva", "7", "19640229", "F")}
     assert correct(archive, None).images == 3
     assert patients(archive) == {("Mutser^Eva", "7", "19640228", "")}
-    assert archive.correction(STUDY) == ()
+    assert archive.corrections.of(STUDY) == ()
     assert archive.study_entries(STUDY)[:2] == before
 
 
@@ -105,8 +105,8 @@ def test_earlier_original_attributes_stay(archive: Archive) -> None:
     correct(archive, {NAME: "Muster^Eva"})
     entry = archive.instance("1.1").entry
     assert entry is not None
-    sent_on = Contents(archive).read_corrected(entry.content, archive.correction(STUDY))
-    archive.set_published(*archive.unpublished_corrections()[0])
+    sent_on = Contents(archive).read_corrected(entry.content, archive.corrections.of(STUDY))
+    archive.corrections.set_published(*archive.corrections.unpublished()[0])
     archive.remove_study(STUDY, archive.study_entries(STUDY))
     store(archive, sent_on, "1.1")
     correct(archive, {NAME: "Maier^Eva"})
@@ -133,16 +133,16 @@ def test_the_newest_correction_counts_and_adds_to_earlier_ones(archive: Archive)
         correct(archive, values)
     assert patients(archive) == {("Maier^Eva", "7", "19640228", "F")}
     correct(archive, {NAME: "Mutser^Eva", SEX: ""})
-    assert archive.correction(STUDY) == ()  # as it came in
+    assert archive.corrections.of(STUDY) == ()  # as it came in
 
 
 def test_a_corrected_image_that_comes_back_is_not_kept_twice(archive: Archive) -> None:
     store(archive, dataset("1.1", **EVA), "1.1")
     correct(archive, {NAME: "Müster^Eva"})
-    archive.set_published(*archive.unpublished_corrections()[0])
+    archive.corrections.set_published(*archive.corrections.unpublished()[0])
     entry = archive.instance("1.1").entry
     assert entry is not None
-    sent_on = Contents(archive).read_corrected(entry.content, archive.correction(STUDY))
+    sent_on = Contents(archive).read_corrected(entry.content, archive.corrections.of(STUDY))
     assert store(archive, sent_on, "1.1").outcome is StoreOutcome.UNCHANGED
     assert len(blobs(archive.folder)) == 1
     # A modality that has the right name by then says nothing of the old one.

@@ -22,7 +22,7 @@ def send(archive, title="CR1", *, is_examined=True, **values):
         writer.write(dataset(**{"PatientID": "7", "PatientName": "A"} | values))
         entry = writer.commit().entry
     if is_examined:
-        archive.correct_resent_studies()
+        archive.versions.correct_resent_studies()
     return (entry,)
 
 
@@ -32,11 +32,15 @@ def test_new_pixels_become_active_and_wait_for_staff_with_the_first_version(arch
     send(archive)
     assert (archive.study_entries(STUDY), len(blobs(archive.folder))) == (newer, 2)
     assert not archive.instance("1.2.3").in_conflict
-    (study,) = archive.versions()
-    assert (study.replaced, study.came_from, archive.studies_in_conflict()) == (1, "CR1", [STUDY])
-    archive.use_versions(STUDY, newer=False)
+    (study,) = archive.versions.studies()
+    assert (study.replaced, study.came_from, archive.versions.studies_in_conflict()) == (
+        1,
+        "CR1",
+        [STUDY],
+    )
+    archive.versions.use(STUDY, newer=False)
     send(archive, pixels=NEW, ImageLaterality="L")
-    assert (archive.study_entries(STUDY), archive.studies_in_conflict()) == (first, [])
+    assert (archive.study_entries(STUDY), archive.versions.studies_in_conflict()) == (first, [])
 
 
 def test_the_last_of_several_versions_is_active(archive):
@@ -48,7 +52,7 @@ def test_the_last_of_several_versions_is_active(archive):
 def test_a_removed_first_version_does_not_return(archive):
     send(archive)
     newer = send(archive, pixels=NEW)
-    archive.remove_versions(STUDY)
+    archive.versions.remove(STUDY)
     send(archive)
     assert archive.study_entries(STUDY) == newer
 
@@ -91,7 +95,7 @@ def test_an_older_conflict_stays_although_its_image_is_sent_again(tmp_path):
         first = send(archive)
         send(archive, pixels=NEW)
     with Archive.open(tmp_path) as archive:
-        archive.settle_old_conflicts()
+        archive.versions.settle_old_conflicts()
         send(archive, pixels=NEW)
         send(archive, pixels=b"\0\0")
         assert (archive.study_entries(STUDY), archive.counts().conflicts) == (first, 2)
@@ -102,5 +106,5 @@ def test_new_pixels_that_arrived_just_before_a_stop_become_active(tmp_path):
         send(archive)
         newer = send(archive, pixels=NEW, is_examined=False)
     with Archive.open(tmp_path) as archive:
-        archive.correct_resent_studies()
+        archive.versions.correct_resent_studies()
         assert archive.study_entries(STUDY) == newer

@@ -102,7 +102,7 @@ def test_every_real_file_is_stored_or_refused_with_its_reason(archive: Archive) 
         "truncated": 3,
     }
     assert archive.counts().instances == 155
-    assert len(archive.conflicts()) == 62
+    assert len(archive.versions.conflicts()) == 62
 
 
 @pytest.mark.parametrize("step", [1, 7, 131, 4096])
@@ -211,7 +211,7 @@ def test_other_content_with_the_same_uid_is_a_conflict(archive: Archive) -> None
     second = store(archive, dataset(PatientName="B", study="1.7"), "1.2.3")
     assert second.outcome is StoreOutcome.CONFLICT
     assert store(archive, dataset(PatientName="B", study="1.7"), "1.2.3").outcome is second.outcome
-    (conflict,) = archive.conflicts()
+    (conflict,) = archive.versions.conflicts()
     assert (conflict.kept, conflict.aside) == (first.entry.content, second.entry.content)
     assert (conflict.sop_uid, conflict.study_uid, conflict.kept_own) == ("1.2.3", "1.7", True)
     assert conflict.came_from == "MODALITY"
@@ -437,12 +437,12 @@ def test_an_instance_is_durable_when_commit_returns(tmp_path: Path) -> None:
         with pytest.raises(DiskReadOnly):
             take(archive, instance("1.9"))
         with pytest.raises(DiskReadOnly):
-            archive.check_disk()
+            archive.disk.check()
         sync.error = errno.EIO
         with pytest.raises(Unavailable, match="Input/output"):
             take(archive, instance("1.9"))
         sync.error = 0
-        archive.check_disk()
+        archive.disk.check()
         assert archive.counts().instances == 1
         assert len(leftovers(archive)) == 1
         assert take(archive, instance("1.9")).outcome is StoreOutcome.STORED

@@ -262,7 +262,7 @@ def test_adopted_instances_can_be_unchanged_or_in_conflict(archive: Archive) -> 
     report = archive.adopt("s")
     assert (report.stored, report.unchanged) == (1, 1)
     assert [entry.sop_uid for entry in report.conflicts] == ["1.2.1"]
-    (conflict,) = archive.conflicts()
+    (conflict,) = archive.versions.conflicts()
     assert conflict.came_from == "bert"
     assert visible(archive) == 3
 

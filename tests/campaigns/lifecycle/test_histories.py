@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from meshpacs.archive.archive import Archive
+from meshpacs.archive.visibility import Visibility
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.key_answers import KeyAnswers
 from meshpacs.node.hiding import name_exchange
@@ -101,7 +101,7 @@ def test_the_rules_hold_if_corrections_need_keys(tmp_path: Path, seed: int) -> N
 @pytest.mark.parametrize(
     ("fault", "rule"),
     [
-        ((Archive, "set_locked", lambda *_, **__: False), Rule.STAYS_DECIDED),
+        ((Visibility, "set_locked", lambda *_, **__: False), Rule.STAYS_DECIDED),
         ((ReadAccess, "locked", frozenset()), Rule.RIGHT_PATIENT),
         ((KeyAnswers, "_may_read", AsyncMock(return_value=False)), Rule.UNLOCKED),
     ],

@@ -260,7 +260,7 @@ class World:
 
     async def _accept_returned(self, clinic: Clinic) -> None:
         """An erased study that was sent again reaches nobody, until staff accept it here."""
-        for uid in sorted(clinic.service.context.archive.returned()):
+        for uid in sorted(clinic.service.context.archive.visibility.returned()):
             study = next(number for number in range(100) if study_uid(number) == uid)
             ways = {"export": await clinic.exported(study)}
             ways["search"] = {each for each, _ in await clinic.find("local") if each.study == study}
@@ -313,7 +313,7 @@ class World:
         if self.model.lists():
             found = dict(await clinic.find_without_lists())
         seen.shown = {image: row["attributes"]["PatientID"] for image, row in found.items()}
-        locked = clinic.service.context.archive.locked
+        locked = clinic.service.context.archive.visibility.locked
         seen.locked = {image for image in found if study_uid(image.study) in locked}
         for receipt in self.model.owned(clinic):
             if receipt.image in seen.shown:

@@ -87,7 +87,7 @@ async def test_each_instance_of_a_corrected_study_is_corrected(tmp_path):
         for name in ("Mutser^Eva", "Muster^Eva"):
             for uid in ("1.1", "1.2", "1.3"):
                 store(node.context.archive, dataset(uid, PatientName=name, PatientID="7"), uid)
-        node.context.archive.correct_resent_studies()
+        node.context.archive.versions.correct_resent_studies()
         async with connected(node.service) as requestor:
             result = await get(requestor, WANTED)
     assert [b"Muster^Eva" in data for data in result.instances.values()] == [True] * 3

@@ -125,7 +125,7 @@ async def test_the_owners_later_correction_reaches_an_attachment(clinics, tmp_pa
     view = await nord.service.attachments.attach("1.1", PDF, "")
     values = typed_values("Meier, Anna", "4712", None, None)
     await sued.service.patient_corrections.correct("1.1", "", values, confirmed=True)
-    await until(lambda: nord.context.archive.correction("1.1"))
+    await until(lambda: nord.context.archive.corrections.of("1.1"))
     data = pydicom.dcmread(await stored(nord, view, tmp_path / "out"))
     assert (data.PatientName, data.PatientID) == ("Meier^Anna", "4712")
     assert uids(await nord.find()) == ["1.1"]

@@ -228,7 +228,9 @@ async def test_of_a_reused_uid_the_same_image_is_active_after_an_import(mesh, tm
     await export(nord, out)
     other = await mesh.member("Sued", nord)
     await import_export(other, out)
-    assert [each.study_uid for each, _ in other.context.archive.reused_uids()] == ["1.2.3.2"]
+    assert [each.study_uid for each, _ in other.context.archive.versions.reused_uids()] == [
+        "1.2.3.2"
+    ]
 
 
 @pytest.mark.parametrize("heading", ["PatientID", "patient-id", "Pat. ID", "MRN", "Patient No"])

@@ -72,7 +72,7 @@ async def test_the_owners_decisions_reach_the_report(three, tmp_path):
     await sued.service.reports.save_draft(DraftView("d", STUDY, "dora", "More"))
     values = typed_values(None, "8", None, None)
     await west.patient_corrections.correct(STUDY, "", values, confirmed=True)
-    await until(lambda: has_report(sued) and sued.context.archive.correction(STUDY))
+    await until(lambda: has_report(sued) and sued.context.archive.corrections.of(STUDY))
     assert pydicom.dcmread(await validated(sued, signed, tmp_path / "out")).PatientID == "8"
     await west.restrictions.restrict("8")
     await until(lambda: not has_report(sued))

@@ -514,7 +514,7 @@ async def test_an_error_of_the_archive_ends_only_the_link(
     def broken(_study: str) -> None:
         raise LocalFault("The archive is closed.")
 
-    monkeypatch.setattr(holder.archive, "manifests", broken)
+    monkeypatch.setattr(holder.archive.manifests, "of", broken)
     mine, theirs = pipe()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(holder.serving.serve, LinkWithPeer(theirs, BERT))

@@ -55,13 +55,17 @@ class SampleArchive:
     def study_entries(self, study_uid: str) -> tuple[InstanceEntry, ...]:
         return tuple(sorted({*self.own, *self.fetched})) if study_uid == STUDY else ()
 
-    def manifests(self, study_uid: str) -> dict[bytes, tuple[int, bytes]]:
-        return dict(self.kept) if study_uid == STUDY else {}
-
     def program_results(self, entries):
         return ()
 
-    def keep_manifest(
+    @property
+    def manifests(self):
+        return self
+
+    def of(self, study_uid: str) -> dict[bytes, tuple[int, bytes]]:
+        return dict(self.kept) if study_uid == STUDY else {}
+
+    def keep(
         self, study_uid: str, origin: bytes, version: int, signed: bytes, *, again=False
     ) -> bool:
         stored, _ = self.kept.get(origin, (0, b""))

@@ -64,10 +64,10 @@ async def test_no_copy_is_made_until_the_one_problem_is_fixed(tmp_path, written)
         await trio.sleep(600)
         (problem,) = await problems(nord)
         assert problem.mend.startswith("Choose from Sued: `meshpacs config set copies.members=")
-        assert not sued.context.archive.manifests(UID)
+        assert not sued.context.archive.manifests.of(UID)
 
         await nord.service.change_settings({"copies.members": ("Sued",)})
-        await until(lambda: sued.context.archive.manifests(UID), 3600)
+        await until(lambda: sued.context.archive.manifests.of(UID), 3600)
         assert await problems(nord) == []
 
 

@@ -78,7 +78,7 @@ def opened(node, act=Act.CORRECT):
 
 
 def is_locked(node):
-    return STUDY in node.context.archive.locked
+    return STUDY in node.context.archive.visibility.locked
 
 
 async def names(node):
@@ -204,7 +204,7 @@ async def test_a_locked_holder_does_not_cover_its_absent_owner(tmp_path):
         request = ConfirmCopies(((owner, nord.context.roster.record(owner).record.number),))
         confirm = partial(nord.service._statements.confirm, nord.context.node, request)
         assert (await confirm()).confirmations[0].holds
-        nord.context.archive.set_locked(STUDY, is_locked=True)
+        nord.context.archive.visibility.set_locked(STUDY, is_locked=True)
         assert not (await confirm()).confirmations[0].holds
 
 

@@ -88,7 +88,7 @@ async def test_her_sex_stays_if_it_is_the_former_patients_too(nord):
     assert "PatientSex" not in changes(await correct(nord, "1.2", **EVA))
     back = await correct(nord, "1.2", number="8", name="Maier, Karl", birth_date="1950-01-01")
     assert changes(back)["PatientAge"] == "076Y"
-    assert nord.service.context.archive.correction("1.2") == ()
+    assert nord.service.context.archive.corrections.of("1.2") == ()
 
 
 async def test_an_outside_issuer_may_be_ours_until_one_is_configured(mesh):

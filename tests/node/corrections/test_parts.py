@@ -90,7 +90,7 @@ async def test_a_correction_applies_when_the_files_are_imported_again(mesh, node
     await correct(node, {PATIENT_ID: "8"})
     archive = node.context.archive
     archive.remove_study(STUDY, archive.study_entries(STUDY))
-    archive.forget_correction(STUDY)
+    archive.corrections.forget(STUDY)
     await node.take_in(mesh.folder / "files", FILES)
     assert shown(node) == ["8", "8", "8"]
 

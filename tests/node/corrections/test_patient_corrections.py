@@ -136,7 +136,7 @@ async def test_a_correction_survives_the_loss_of_the_index(tmp_path) -> None:
         send(nord, "1.2", **EVA)
         await correct(nord, "1.2", name="Muster")
         with trio.fail_after(60):
-            while nord.context.archive.unpublished_corrections():
+            while nord.context.archive.corrections.unpublished():
                 await trio.testing.wait_all_tasks_blocked(0.01)
         await nord.stop()
         for file in nord.home.archive.glob("index.sqlite*"):

@@ -99,7 +99,7 @@ async def test_nothing_is_left_of_a_correction_to_which_nothing_was_added(node):
     await sign(node)
     await correct(node, TO_OTTO)
     await correct(node, None)
-    assert node.context.archive.correction(STUDY) == ()
+    assert node.context.archive.corrections.of(STUDY) == ()
 
 
 @pytest.mark.parametrize(("first_s", "after"), [(1, ["7", "7"]), (2**32, ["7", "8"])])

@@ -77,7 +77,7 @@ async def test_the_oldest_go_until_enough_is_free_and_never_more_than_was_shown(
     old_studies = nord.service.old_studies
     assert (await old_studies.delete(replace(ALL, most=0))).studies == 0
     assert (await old_studies.delete(replace(ALL, newest=date(2000, 1, 1)))).studies == 0
-    monkeypatch.setattr(nord.context.archive, "free_bytes", lambda: 10**10 - 1)
+    monkeypatch.setattr(nord.context.archive.disk, "free_bytes", lambda: 10**10 - 1)
     damaged = blob(west, f"{FIRST}.1.1")
     damaged.write_bytes(damaged.read_bytes()[:-2] + b"??")
     view = await old_studies.delete(AgeOrSize(free_gb=10))

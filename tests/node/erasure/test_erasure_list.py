@@ -129,7 +129,7 @@ async def test_the_corrected_study_shows_whichever_version_returns_first(tmp_pat
         archive = node.context.archive
         for sender in senders:
             await send(node, sender, 1, 2, name="Roe^Mary" if sender == "CT1" else "Doe^Jane")
-        await until(lambda: not archive.returned())
+        await until(lambda: not archive.visibility.returned())
         await node.service.erasures.erased_copies.apply()
         await until(node.service.decisions.settled)
         patients = archive.group_by_patient(archive.study_entries(STUDY))
@@ -146,8 +146,8 @@ async def test_erased_images_that_their_modality_sends_last_correct_nothing(tmp_
         archive = node.context.archive
         await send(node, "CT1", 1, 2, name="Roe^Mary")
         await send(node, "CT1", 1, 2)
-        await node.context.executor.write(archive.correct_resent_studies)
-        assert (archive.correction(STUDY), len(archive.conflicts())) == ((), 2)
+        await node.context.executor.write(archive.versions.correct_resent_studies)
+        assert (archive.corrections.of(STUDY), len(archive.versions.conflicts())) == ((), 2)
 
 
 async def test_nobody_gets_returned_images_until_they_are_accepted(tmp_path):

@@ -217,7 +217,7 @@ async def test_the_owner_erases_a_study_that_has_lost_all_images_and_has_no_mani
         with pytest.raises(MeshError):
             archive.verify(entry.root, entry.transfer_syntax)
         assert archive.losses()
-        assert not archive.manifests(STUDY)
+        assert not archive.manifests.of(STUDY)
         view = await nord.service.erasures.erase(STUDY, "requested", confirmed=True)
         assert (view.erased, len(view.patients)) == (True, 1)
         assert not archive.losses()

@@ -59,7 +59,7 @@ async def test_an_erased_study_is_hidden_everywhere_and_deleted_after_a_week(tmp
         for node in (nord, sued):
             await pass_a_week(node, monkeypatch)
             assert node.context.archive.hidden.names() == ()
-        assert nord.service.node not in sued.context.archive.manifests(STUDY)
+        assert nord.service.node not in sued.context.archive.manifests.of(STUDY)
         await receipt_of(sued, nord, ReceiptState.DELETED)
 
 
@@ -435,12 +435,12 @@ async def test_an_own_image_in_conflict_with_an_erased_one_stays(tmp_path):
         await nord.take_in(tmp_path / "in", FILES)
         await sued.fetch(STUDY)
         await sued.take_in(tmp_path / "own", {"1": instance(1, variant=1)})
-        assert len(sued.context.archive.conflicts()) == 1
+        assert len(sued.context.archive.versions.conflicts()) == 1
         await erase(nord)
         await until(lambda: held(sued) == 1)  # it is visible now
-        assert sued.context.archive.conflicts() == ()
+        assert sued.context.archive.versions.conflicts() == ()
         await nord.service.erasures.stop(STUDY)
-        await until(lambda: held(sued) == 3 and len(sued.context.archive.conflicts()) == 1)
+        await until(lambda: held(sued) == 3 and len(sued.context.archive.versions.conflicts()) == 1)
 
 
 async def test_notes_that_were_not_stored_are_forgotten_and_others_stay(tmp_path):

@@ -4,6 +4,7 @@ import pytest
 import trio
 
 from meshpacs.archive.archive import Archive
+from meshpacs.archive.archive_disk import ArchiveDisk
 from meshpacs.archive.contents import Contents
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Unavailable
@@ -43,7 +44,7 @@ async def test_an_instance_can_arrive_in_pieces_of_any_size(tmp_path, monkeypatc
 async def test_a_thread_writes_while_data_arrives(tmp_path, monkeypatch, size):
     monkeypatch.setattr(store, "BUFFER_BYTES", 10_000)
     monkeypatch.setattr(store, "WRITTEN_BYTES", 3000)
-    monkeypatch.setattr(Archive, "check_disk", lambda _: None)  # it writes a file, too
+    monkeypatch.setattr(ArchiveDisk, "check", lambda _: None)  # it writes a file, too
     data = memoryview(data_set(instance(1, size=size)))
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()

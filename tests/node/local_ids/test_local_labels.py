@@ -79,7 +79,7 @@ class Clinics:
 
     def assert_undisturbed(self):
         archive = self.nord.context.archive
-        assert (archive.conflicts(), archive.correction(PRIOR)) == ((), ())
+        assert (archive.versions.conflicts(), archive.corrections.of(PRIOR)) == ((), ())
         assert len(archive.patients_in_study(PRIOR)) == 1
         assert self.nord.service.ownership.remaining_owners(PRIOR) == {self.sued.context.node}
 
@@ -233,7 +233,7 @@ async def test_the_label_follows_a_correction_and_its_return_makes_no_conflict(c
     (sent,) = await clinics.get("PatientID=7", f"StudyInstanceUID={PRIOR}")
     former = [e.ModifiedAttributesSequence[0].PatientName for e in sent.OriginalAttributesSequence]
     assert (*former, sent.PatientName) == ("Roth^Eva", "Rot^Eva", "Müller^Eva")
-    assert (await clinics.store(sent), clinics.nord.context.archive.conflicts()) == (
+    assert (await clinics.store(sent), clinics.nord.context.archive.versions.conflicts()) == (
         "unchanged",
         (),
     )

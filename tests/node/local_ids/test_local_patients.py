@@ -226,7 +226,7 @@ async def test_an_image_that_returns_with_its_stated_issuer_changes_nothing(tmp_
         archive = nord.context.archive
         before = archive.study_entries("1.2")
         await store(nord, "VIEWER", file_bytes)
-        assert (archive.study_entries("1.2"), list(archive.conflicts())) == (before, [])
+        assert (archive.study_entries("1.2"), list(archive.versions.conflicts())) == (before, [])
 
 
 @pytest.mark.parametrize(

@@ -193,7 +193,7 @@ async def test_local_instances_leave_if_the_disk_has_no_room_for_their_manifest(
         raise DiskFull("The disk is full.")
 
     await north.receive(3)
-    north.node.context.archive.keep_manifest = refuse
+    north.node.context.archive.manifests.keep = refuse
     for path in PATHS:
         assert (await north.wado(path))[:2] == (4, "")
 

@@ -169,7 +169,7 @@ async def test_a_corrected_study_is_given_with_its_new_name(tmp_path):
         nord = await mesh.founder()
         for name in ("Mutser", "Muster"):
             store(nord.context.archive, dataset(PatientName=name), "1.2.3")
-        nord.context.archive.correct_resent_studies()  # the node does so a little later
+        nord.context.archive.versions.correct_resent_studies()  # the node does so a little later
         async with nord.service.retrievals.retrieve("1.2.3.1") as source:
             (entry,) = await source.entries()
             assert await source.is_corrected()

@@ -131,7 +131,7 @@ async def test_a_cd_gives_all_of_its_study_our_patient_in_any_order(mesh, order,
     assert shown(south, PATIENT_ID) == {"7"}
     for node in (south, west):
         assert (await node.service.corrections.undecided(), told(node)) == ([], [])
-        assert not node.context.archive.correction(STUDY)
+        assert not node.context.archive.corrections.of(STUDY)
 
 
 async def test_the_rest_has_our_patient_before_it_is_fetched(mesh):
@@ -175,7 +175,7 @@ async def test_our_patient_goes_with_our_erased_part(mesh):
     await store(west, "IMPORTER", *CD[:3])
     await west.service.erasures.erase(STUDY, "wrong-patient", confirmed=True)
     assert (set(await sent(west)), shown(west, PATIENT_ID)) == ({("7", ANNA)}, {"7"})
-    assert not west.context.archive.applied_correction(STUDY)
+    assert not west.context.archive.corrections.applied(STUDY)
 
 
 async def test_our_patient_returns_with_a_rebuilt_index(mesh):
@@ -194,7 +194,7 @@ async def test_a_cd_that_an_earlier_release_has_set_aside_is_used(mesh, monkeypa
     assert await west.service.corrections.undecided() == [STUDY]
     await west.stop()
     await west.start()
-    await until(lambda: not west.context.archive.studies_in_conflict())
+    await until(lambda: not west.context.archive.versions.studies_in_conflict())
     assert await sent(west) == ALL_OURS
 
 
@@ -309,7 +309,7 @@ async def test_a_co_owners_patient_id_never_gets_our_issuer(mesh):
     # Our own images name two people, so the rest cannot get our patient.
     stranger = changed(OURS, PatientID="9", PatientName=OLGA)
     await west.take_in(mesh.folder / "first", {"1": CD[0], "2": stranger})
-    await until(lambda: not west.context.archive.applied_correction(STUDY))
+    await until(lambda: not west.context.archive.corrections.applied(STUDY))
     await west.take_in(mesh.folder / "second", {"1": CD[1]})
     tags = PATIENT_ID, ISSUER_OF_PATIENT_ID
     rows = west.context.archive.search(Query(Level.STUDY, (), tags)).rows
@@ -324,7 +324,9 @@ async def test_only_its_owner_finds_a_version_with_the_denied_patient(mesh):
     await south.take_in(mesh.folder / "own", {"1": earlier})
     await south.service.fetcher.copy(STUDY, [west.context.node], south.context.connections.bulk)
     await south.service.erasures.erase(STUDY, "wrong-patient", confirmed=True)
-    await until(lambda: told(west) and all(n.context.archive.misfiled for n in (south, west)))
+    await until(
+        lambda: told(west) and all(n.context.archive.visibility.misfiled for n in (south, west))
+    )
     assert version(south) == version(west)  # the copy stays
     assert (await found(south, "7"), await found(west, "7")) == (1, 2)
     patients = await south.find(Query(Level.PATIENT, ((PATIENT_ID, ("7",)),)), local_only=True)

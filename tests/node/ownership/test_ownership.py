@@ -110,7 +110,7 @@ async def create_studies(north, south, west, folder):
     await until(lambda: len(archive.study_entries(UIDS["s_gone"])) == 1)
     await north.service.departures.retire("West", confirmed=True)
     await north.service.handovers.offer("West", "North")
-    await until(lambda: archive._all_issuers().predecessors)
+    await until(lambda: archive.visibility.issuers().predecessors)
 
 
 def python_answers(north, uid):
@@ -140,7 +140,9 @@ def python_answers(north, uid):
 def sql_answers(north, uid):
     archive, node = north.context.archive, north.context.node
     fetch_one = archive._storage.index.fetch_one
-    query = f"SELECT study, {archive._all_issuers().is_owned} FROM studies t WHERE study_uid = ?"
+    query = (
+        f"SELECT study, {archive.visibility.issuers().is_owned} FROM studies t WHERE study_uid = ?"
+    )
     row, is_owned = fetch_one(query, uid) or (None, False)
     return {
         "is_owned": bool(is_owned),

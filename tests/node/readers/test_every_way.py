@@ -110,7 +110,7 @@ async def test_every_way_shows_only_the_named_patient(tmp_path, hides, reader, t
         await listed(other, *ANNA)
         await other.fetch(STUDY)
         await until(three.west.service.copies.popular.of_node)
-        await until(three.nord.context.archive.versions)
+        await until(three.nord.context.archive.versions.studies)
         shown = await everything_shown(node, other, tmp_path)
         assert {way for way, names in shown.items() if names} == set()
 

@@ -53,7 +53,7 @@ async def test_the_least_recently_used_study_goes_and_only_once_a_size_is_set(me
 def leave_free(node, monkeypatch, free_bytes):
     """Give a node a disk with so much space for instances, to which deletions add."""
     size = node.archive.stored_bytes() + free_bytes
-    monkeypatch.setattr(node.archive, "free_bytes", lambda: size - node.archive.stored_bytes())
+    monkeypatch.setattr(node.archive.disk, "free_bytes", lambda: size - node.archive.stored_bytes())
 
 
 async def test_a_filling_disk_takes_only_as_much_of_the_cache_as_it_needs(

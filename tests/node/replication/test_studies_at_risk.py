@@ -101,6 +101,6 @@ async def test_a_restricted_study_is_named_at_its_owner_unless_it_may_not_be_rea
     page = (await browser.get("/mesh?view=copies")).body
     assert b"1 study exists only here" in page
     assert b"exist only once</a></dt><dd>1</dd>" in page
-    monkeypatch.setattr(west.context.archive, "returned", lambda: frozenset({STUDY}))
+    monkeypatch.setattr(west.context.archive.visibility, "returned", lambda: frozenset({STUDY}))
     view = await west.service.at_risk.overview()
     assert (view.at_risk, view.at_risk_hidden) == ((), 1)

@@ -22,7 +22,7 @@ async def test_a_deleted_version_is_restricted_although_holders_show_another(tmp
         await receive(nord)
         await until(lambda: held(west))
         await receive(sued, FIRST, "S7")
-        await until(lambda: west.context.archive.inactive_versions([f"{FIRST}.1.1"]))
+        await until(lambda: west.context.archive.versions.inactive([f"{FIRST}.1.1"]))
         if number != "S7":
             await correct(sued, FIRST, number)
         await sued.service.deletion.delete(FIRST, confirmed=True, even_if_last=True)

@@ -133,7 +133,7 @@ async def test_a_study_that_is_sent_again_with_another_id_never_leaves(tmp_path,
         for patient in ("7", "07"):
             data = dataset("1.2.1.1.1", study=FIRST, PatientID=patient, PatientName="Roe^Jane")
             await trio.to_thread.run_sync(c_store, archive, data, "1.2.1.1.1")
-        await trio.to_thread.run_sync(archive.correct_resent_studies)
+        await trio.to_thread.run_sync(archive.versions.correct_resent_studies)
         assert patient_of(archive, FIRST).number == "07"
         assert await withheld(nord) == {FIRST}
 

@@ -82,8 +82,8 @@ async def test_a_lost_disk_comes_back_with_its_owners_and_without_what_was_erase
         archive = nord.context.archive
         assert archive.own_entries(uid(1))
         assert not archive.own_entries(uid(8))
-        assert [*archive.manifests(uid(8))] == [sued.context.node]
-        assert [*archive.manifests(uid(3))] == [nord.context.node], "deleted, and still its own"
+        assert [*archive.manifests.of(uid(8))] == [sued.context.node]
+        assert [*archive.manifests.of(uid(3))] == [nord.context.node], "deleted, and still its own"
         assert (await nord.service.backups.restore(folder)).present == 2
         assert (await save(nord, folder)).missing == ()
 
@@ -128,7 +128,7 @@ async def test_a_study_returns_with_the_correction_and_restriction_made_since(tm
         await save(nord, folder)
         values = {PATIENT_ID: "NEW7", PATIENT_NAME: "Right^Name"}
         await nord.service.patient_corrections.correct(uid(1), "", values, confirmed=True)
-        await until(lambda: not nord.context.archive.unpublished_corrections())
+        await until(lambda: not nord.context.archive.corrections.unpublished())
         await nord.service.restrictions.restrict("NEW7")
         await replace_archive_disk(nord)
         await nord.service.backups.restore(folder, uid(1))
@@ -221,7 +221,7 @@ async def test_the_version_that_a_user_has_chosen_stays_the_visible_one(tmp_path
         await replace_archive_disk(nord)
         await nord.service.backups.restore(folder)
         assert nord.context.archive.study_entries(uid(1)) == entries
-        assert [each.settled for each in nord.context.archive.conflicts()] == [True]
+        assert [each.settled for each in nord.context.archive.versions.conflicts()] == [True]
 
 
 async def test_the_backup_of_another_node_is_refused(tmp_path):

@@ -12,6 +12,7 @@ import trio
 from meshpacs.admin_client.transport import ANSWER_S
 from meshpacs.archive import disk_monitor
 from meshpacs.archive.archive import Archive
+from meshpacs.archive.archive_disk import ArchiveDisk
 from meshpacs.archive.contents import Contents
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.errors import LocalFault, Unavailable
@@ -78,9 +79,9 @@ async def test_an_archive_that_cannot_be_read_or_written_is_broken(tmp_path, mon
 
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
-        for method in ("counts", "check_disk"):
+        for part, method in ((Archive, "counts"), (ArchiveDisk, "check")):
             with monkeypatch.context() as patch:
-                patch.setattr(Archive, method, fails)
+                patch.setattr(part, method, fails)
                 status = await nord.service.health.status()
             assert status.level is Health.BROKEN
             assert status.troubles[0].what.endswith("The disk does not answer.")
@@ -161,7 +162,7 @@ async def test_a_disk_that_does_not_answer_is_reported_before_a_command_gives_up
     monkeypatch.setattr(status_module, "ARCHIVE_S", 0.3)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
-        monkeypatch.setattr(Archive, "check_disk", lambda *_, **__: disk_answers.wait())
+        monkeypatch.setattr(ArchiveDisk, "check", lambda *_, **__: disk_answers.wait())
         monkeypatch.setattr(Archive, "counts", lambda *_, **__: disk_answers.wait())
         try:
             with trio.fail_after(60):

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from meshpacs.admin_client import wording
-from meshpacs.archive.archive import Archive
+from meshpacs.archive.archive_disk import ArchiveDisk
 from meshpacs.cli.commands.peers import detail_lines, peer_lines
 from meshpacs.cli.commands.status import exit_code, problem_lines
 from meshpacs.common.disk import DiskFull, DiskReadOnly
@@ -77,9 +77,9 @@ async def _cause(verdict, nord, sued, patch, released):
     membership, clock, archive = sued.service.membership, sued.context.clock, sued.context.archive
 
     def check_disk(of):
-        if of is archive and verdict is Verdict.HUNG:
+        if of is archive.disk and verdict is Verdict.HUNG:
             released.wait()
-        elif of is archive:
+        elif of is archive.disk:
             raise (DiskFull if verdict is Verdict.DISK_FULL else DiskReadOnly)("No write works.")
 
     match verdict:
@@ -98,7 +98,7 @@ async def _cause(verdict, nord, sued, patch, released):
         case Verdict.SILENT:
             await cut_power(sued)
         case Verdict.HUNG | Verdict.DISK_FULL | Verdict.DISK_FAILED:
-            patch.setattr(Archive, "check_disk", check_disk)
+            patch.setattr(ArchiveDisk, "check", check_disk)
             patch.setattr("meshpacs.archive.disk_monitor.STUCK_S", 1)
             await sued.service.disk_monitor.check()
         case Verdict.WRONG_CLOCK:

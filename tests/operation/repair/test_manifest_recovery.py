@@ -30,7 +30,7 @@ async def lose_index(node: LocalNode, *, with_record: bool = True) -> None:
 
 async def until_recovered(node: LocalNode) -> None:
     with trio.fail_after(30):
-        while node.context.archive.lacks_manifests():
+        while node.context.archive.manifests.may_be_lost():
             with trio.move_on_after(0.1):  # some nodes always have something to do
                 await trio.testing.wait_all_tasks_blocked(0.01)
 
@@ -57,7 +57,7 @@ async def test_a_copy_can_be_fetched_although_its_holder_has_lost_the_index(tmp_
         await nord.start()
         await until_recovered(sued)
         assert (await west.fetch(STUDY)).instances == 1
-        (manifest,) = west.context.archive.manifests(STUDY)
+        (manifest,) = west.context.archive.manifests.of(STUDY)
         assert manifest == nord.context.node, "it came in there, not at Sued"
 
 
@@ -90,7 +90,7 @@ async def test_the_last_holder_does_not_become_the_owner_by_losing_its_index(tmp
         await until(nord.home.owners.exists)
         await lose_index(nord, with_record=False)
         await until_recovered(nord)
-        assert [*nord.context.archive.manifests(STUDY)] == [owner]
+        assert [*nord.context.archive.manifests.of(STUDY)] == [owner]
         assert nord.context.archive.own_entries(STUDY) == ()
 
 
@@ -110,7 +110,7 @@ async def test_a_second_owner_stays_one_after_a_restore_without_the_index(tmp_pa
         shutil.rmtree(sued.home.folder)
         await trio.to_thread.run_sync(restore, folder, sued.home, lambda *_: None)
         await sued.start()
-        assert first in sued.context.archive.manifests(STUDY)
+        assert first in sued.context.archive.manifests.of(STUDY)
         assert len(sued.context.archive.own_entries(STUDY)) == 1
 
 

@@ -317,7 +317,7 @@ class Results(Component):
         try:
             opened = await self._gate.open(LocalUser(), uid, None, or_part=True)
         except Withheld:
-            if uid in self._context.archive.returned():
+            if uid in self._context.archive.visibility.returned():
                 raise ResultRefused("The study was erased, and sent again.") from None
             raise ResultRefused("The study's owner does not let this clinic read it.") from None
         if opened.part is not None:

@@ -154,7 +154,7 @@ class Cohorts(Component):
         # stored digest may have either form. Only a correction can name another issuer.
         own = self._context.config.config.issuer
         is_own = {patient.issuer for patient in patients} <= {"", own}
-        if not is_own and self._context.archive.correction(uid):
+        if not is_own and self._context.archive.corrections.of(uid):
             return True
         issuers = ("", own) if is_own else ("",)
         forms = ({replace(patient, issuer=issuer) for patient in patients} for issuer in issuers)

@@ -183,8 +183,8 @@ class Collection:
             archive = self.archive
             for stage in set(Selection(study_uid).stages).intersection(archive.selections()):
                 archive.discard(stage)
-            for origin, (version, _) in archive.manifests(study_uid).items():
-                archive.remove_manifests(study_uid, origin, version)
+            for origin, (version, _) in archive.manifests.of(study_uid).items():
+                archive.manifests.remove(study_uid, origin, version)
             if entries := archive.study_entries(study_uid):
                 archive.remove_study(study_uid, entries)
                 if self.definition.community:  # the text index has the case's words

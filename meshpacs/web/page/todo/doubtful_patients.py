@@ -52,7 +52,7 @@ def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
     issuers = node.context.roster.issuers
     by_id: dict[tuple[str, str], dict[Demographics, list[Record]]] = {}
     archive = node.context.archive
-    for record, origin in archive.studies_with_shared_id(archive.predecessors()):
+    for record, origin in archive.studies_with_shared_id(archive.visibility.predecessors()):
         issuer = issuers.get(origin, own_issuer) if origin else own_issuer
         if stripped_text(record, ISSUER_OF_PATIENT_ID) in ("", issuer):
             patient = patient_of(record)
@@ -79,7 +79,7 @@ def studies_with_changed_patient(node: NodeService) -> list[Doubt]:
     A list shows a study with the values that came first, which are often the wrong ones.
     """
     archive = node.context.archive
-    rows = archive.studies_with_other_values(archive.predecessors())
+    rows = archive.versions.studies_with_other_values(archive.visibility.predecessors())
     uids = {uid for uid, study, images in rows if _has_changed(study, images)}
     return [_in_study(node, uid) for uid in sorted(filter(node.ownership.owns, uids))]
 

@@ -202,7 +202,7 @@ class Images(Views):
             owners = await self._node.study_states.known_owners(study)
             archive = self._node.context.archive
             newer, reopening = await self._node.context.executor.read(
-                lambda: (archive.newer_versions(study), archive.reopening_images(study))
+                lambda: (archive.versions.newer(study), archive.reopening_images(study))
             )
 
             async def send_annotations(*, here: bool = False) -> None:

@@ -182,7 +182,7 @@ class ReportViews(Views):
         if not key_image_uids(reports):
             return frozenset()
         context = self._node.context
-        is_replaced = partial(context.archive.is_replaced, study)
+        is_replaced = partial(context.archive.versions.is_replaced, study)
         return await context.executor.read(with_replaced_images, reports, is_replaced)
 
     async def _key_images(self, study: str, reports: list[ReportView]) -> dict[str, Json]:

@@ -165,7 +165,7 @@ async def test_a_corrected_image_comes_with_its_new_name_in_pieces(tmp_path):
         for name in ("Mutser^Eva", "Muster^Eva"):
             data = dataset("1.1", PatientName=name, PatientID="7", pixels=pixels)
             store(node.context.archive, data, "1.1")
-            node.context.archive.correct_resent_studies()
+            node.context.archive.versions.correct_resent_studies()
         async with web_client(node.service, tmp_path) as web:
             (got,) = await web("retrieve_study", "1.2.3.1")
             assert got.PatientName == "Muster^Eva"
