@@ -29,7 +29,7 @@ from meshpacs.mesh.fetching.chunk_decoder import ChunkDecoder, LeafKey
 from meshpacs.mesh.fetching.fetch_plan import Bad, FetchPlan, LeafAccepted
 from meshpacs.mesh.fetching.holder_speed import SAMPLE_S, HolderSpeed
 from meshpacs.mesh.fetching.manifest import StudyManifests
-from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
+from meshpacs.mesh.fetching.manifest_reader import VerifiedManifests
 from meshpacs.mesh.fetching.parallel_links import ParallelLinks, until_slow
 from meshpacs.mesh.fetching.stage_writer import StageWriter
 from meshpacs.mesh.protocol import messages

@@ -9,7 +9,7 @@ from functools import partial
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
-from meshpacs.mesh.fetching.manifest_store import contents_of
+from meshpacs.mesh.fetching.manifest import contents_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.local_deletion import LastCopy, LocalDeletion
 from meshpacs.node.erasure.views import CopiesRemovalView

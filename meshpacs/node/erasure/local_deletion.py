@@ -18,7 +18,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component, replace
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_services import FetchServices
-from meshpacs.mesh.fetching.manifest_store import contents_of
+from meshpacs.mesh.fetching.manifest import contents_of
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
@@ -196,7 +196,7 @@ class LocalDeletion(Component):
 
         def work() -> tuple[PatientId | None, int]:
             patient = patient_of(archive, study_uid)
-            aside = manifests.withdraw(study_uid, lost, remove)
+            aside = manifests.own.withdraw(study_uid, lost, remove)
             for stage in Selection(study_uid).stages:
                 if stage in archive.selections():
                     archive.discard(stage)

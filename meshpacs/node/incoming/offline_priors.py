@@ -111,4 +111,4 @@ class OfflinePriors:
             if manifest.origin == self._node and not listed <= here:
                 what = "Instances of its study were erased or lost at this clinic."
                 raise Refused(Reason.MISMATCH, what, "Start this node, and repeat the import.")
-        self._manifests.mark(header.study_uid, [AddedSeries(header.series_uid, ())])
+        self._manifests.own.mark(header.study_uid, [AddedSeries(header.series_uid, ())])

@@ -80,9 +80,9 @@ class RestoredInstances(Component):
             copies.update(entry.sop_uid for entry in entries)
         if copies:
             # The marks come first: after a crash, the instances follow their owners as additions.
-            self._manifests.mark(study_uid, marks)
+            self._manifests.own.mark(study_uid, marks)
             archive.note_copied(study_uid, copies)
-            self._manifests.mark(study_uid, unlisted=copies)
+            self._manifests.own.mark(study_uid, unlisted=copies)
         return set(waiting)
 
 

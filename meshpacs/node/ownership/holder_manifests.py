@@ -6,7 +6,8 @@ import trio
 
 from meshpacs.common.ids import NodeId
 from meshpacs.mesh.fetching.bulk_client import BulkClient
-from meshpacs.mesh.fetching.manifest_store import ManifestStore, VerifiedManifests
+from meshpacs.mesh.fetching.manifest_reader import VerifiedManifests
+from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import ask_members
@@ -37,7 +38,7 @@ async def ask_manifests(
             verified = store.check(study_uid, received, link.peer)
             signed = [signed for signed in received.signed if own or not store.is_own(signed)]
             if own:
-                store.recover_own(study_uid, [(received, verified)])
+                store.own.recover(study_uid, [(received, verified)])
             store.keep(study_uid, [signed])
             return verified
 

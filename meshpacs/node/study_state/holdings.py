@@ -6,7 +6,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import Content, InstanceEntry
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.fetching.fetch_services import Located
-from meshpacs.mesh.fetching.manifest_store import contents_of
+from meshpacs.mesh.fetching.manifest import contents_of
 from meshpacs.mesh.pending_query import AskHolders
 from meshpacs.query.query import Row
 

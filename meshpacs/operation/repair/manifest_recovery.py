@@ -71,7 +71,7 @@ async def _recover(
     if asked >= set(members) and exchange.is_current:
         for study in studies:
             if not erasures.is_erased(study):  # one by one, so that a stop need not wait long
-                await executor.write(services.manifest_store.list_held, study)
+                await executor.write(services.manifest_store.own.list_held, study)
         await executor.write(archive.manifests.note_complete)
         log.info("manifests_recovered", studies=len(studies), members=len(members))
         return None
@@ -99,5 +99,5 @@ async def _ask(services: FetchServices, studies: Sequence[str], link: Link) -> N
 
 def _keep(services: FetchServices, member: NodeId, study: str, received: StudyManifests) -> None:
     store = services.manifest_store
-    store.recover_own(study, [(received, store.check(study, received, member))])
+    store.own.recover(study, [(received, store.check(study, received, member))])
     store.keep(study, [received.signed])

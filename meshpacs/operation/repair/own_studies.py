@@ -167,7 +167,7 @@ class OwnStudies(Component):
             return manifest.version < stored[0] or manifest in store.kept(study, update_own=False)
 
         verified = store.check(study, received, holder)
-        return bool(store.overtaken(study, verified)) or any(
+        return bool(store.own.overtaken(study, verified)) or any(
             self._ownership.is_ours(manifest.origin)
             and not is_known(manifest)
             and any(entry.sop_uid not in here for entry in manifest.entries)

@@ -97,11 +97,11 @@ async def test_an_attachment_does_not_keep_a_report_from_the_owner(three):
     await three.sued.service.attachments.attach(STUDY, PDF, "Referral")
     await sign(three.sued)
     await until(lambda: has_report(three.west))
-    assert len(three.sued.service.manifest_store.received(STUDY)) == 1
+    assert len(three.sued.service.manifest_store.own.received(STUDY)) == 1
     await three.west.service.restrictions.restrict("Muster-7")
     with suppress(MeshError):
         await sign(three.sued, "More")
-    assert len(three.sued.service.manifest_store.received(STUDY)) == 1
+    assert len(three.sued.service.manifest_store.own.received(STUDY)) == 1
 
 
 async def test_reports_wait_for_their_owner_across_a_restart(three, monkeypatch):

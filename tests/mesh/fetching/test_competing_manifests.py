@@ -63,7 +63,7 @@ def test_a_competing_version_is_passed_on_until_its_origin_has_joined_it(nodes):
     diverge(anna, bert)
     carl.take(bert)
     assert listed(carl.store.kept(STUDY)) == [1, 2, 3]
-    anna.store.recover_own(STUDY, [anna.answer_of(carl)])
+    anna.store.own.recover(STUDY, [anna.answer_of(carl)])
     carl.take(anna)
     assert carl.manifests() == anna.manifests()
     assert listed(carl.manifests()) == [1, 2, 3]
@@ -74,7 +74,9 @@ def test_a_former_version_does_not_count_for_an_instance_that_nobody_has(nodes):
     grow(anna, entry(1), entry(2))
     bert.store.keep(STUDY, [anna.known().signed])
     anna.archive.own = (entry(2),)
-    anna.store.withdraw(STUDY, [entry(1)], lambda new: anna.archive.kept.update({anna.node: new}))
+    anna.store.own.withdraw(
+        STUDY, [entry(1)], lambda new: anna.archive.kept.update({anna.node: new})
+    )
     assert listed(carl.store.kept_with(STUDY, map(carl.answer_of, (anna, bert)))) == [2]
     bert.take(anna)
     assert listed(bert.store.stored(STUDY)) == [2]
@@ -151,7 +153,7 @@ def test_unverified_versions_cannot_come_inside_a_received_manifest(nodes):
 def test_a_forgotten_addition_keeps_its_mark(nodes, tmp_path):
     anna, bert, carl = nodes
     mark = AddedSeries(RESULT.series_uid, ((carl.node, 1),))
-    anna.store.mark(STUDY, [mark], hidden=[RESULT])
+    anna.store.own.mark(STUDY, [mark], hidden=[RESULT])
     grow(anna, RESULT)
     bert.take(anna)
     forget_all(anna)
@@ -163,7 +165,7 @@ def test_a_forgotten_addition_keeps_its_mark(nodes, tmp_path):
         store.keep_stored(STUDY, [bert.archive.kept[anna.node][1]])
         assert archive.marks(STUDY, anna.node).added == {RESULT.series_uid}
         assert {*archive.listed_origins(STUDY)} == {anna.node, carl.node}
-    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
+    anna.store.own.recover(STUDY, [anna.answer_of(bert)])
     assert [each.additions for each in anna.manifests()] == [(mark,)]
 
 
@@ -173,5 +175,5 @@ def test_a_fork_that_its_origin_has_joined_is_not_reported(nodes):
         forget_all(anna)
         grow(anna, entry(number))
         holder.take(anna)
-    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
+    anna.store.own.recover(STUDY, [anna.answer_of(bert)])
     assert anna.store.keep(STUDY, [bert.known().signed, carl.known().signed]) == ()

@@ -10,7 +10,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
-from meshpacs.mesh.fetching import manifest_store as module
+from meshpacs.mesh.fetching import manifest_reader
 from meshpacs.mesh.fetching.manifest import (
     MANIFEST_CONTEXT,
     Manifest,
@@ -162,14 +162,14 @@ def test_withdrawn_instances_are_not_in_the_next_version(member: Member) -> None
         anna.archive.kept[anna.node] = newest
         return "done"
 
-    assert anna.store.withdraw(STUDY, [entry(1)], remove) == "done"
+    assert anna.store.own.withdraw(STUDY, [entry(1)], remove) == "done"
     (second,) = anna.manifests()
     assert (second.version, second.entries) == (2, (entry(2),))
     told: list[object] = []
-    anna.store.withdraw(STUDY, [entry(1)], told.append)
+    anna.store.own.withdraw(STUDY, [entry(1)], told.append)
     assert told == [None]
     bert = member("bert", entry(1))
-    bert.store.withdraw(STUDY, [], told.append)
+    bert.store.own.withdraw(STUDY, [], told.append)
     assert bert.store.stored(STUDY)[0].entries == (entry(1),), "signed before its file is deleted"
 
 
@@ -186,11 +186,11 @@ def test_fetched_instances_whose_manifests_are_lost_everywhere_are_listed_once(
 ) -> None:
     anna, bert, carl = member("anna", entry(1)), member("bert", entry(2)), member("carl")
     bert.take(anna)
-    bert.store.list_held(STUDY)
+    bert.store.own.list_held(STUDY)
     assert {m.origin: m.entries for m in bert.manifests()}[bert.node] == (entry(2),)
     bert.archive.kept.clear()
     for _ in range(2):
-        bert.store.list_held(STUDY)
+        bert.store.own.list_held(STUDY)
         (own,) = bert.manifests()
         assert (own.origin, own.entries) == (bert.node, (entry(1), entry(2)))
     carl.take(bert)
@@ -300,12 +300,12 @@ def test_a_restored_node_lists_again_what_others_have_of_its_newer_manifests(
     bert.take(anna)  # version 2
     anna.archive.kept, anna.archive.own = old, (entry(1), entry(3))
     anna.known()  # another version 2
-    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
+    anna.store.own.recover(STUDY, [anna.answer_of(bert)])
     (manifest,) = anna.manifests()
     assert (manifest.version, manifest.entries) == (3, (entry(1), entry(2), entry(3)))
     assert bert.store.keep(STUDY, [anna.known().signed]) == ()  # no fork
     writes = anna.archive.writes
-    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
+    anna.store.own.recover(STUDY, [anna.answer_of(bert)])
     assert anna.archive.writes == writes
 
 
@@ -319,12 +319,12 @@ def test_what_was_erased_is_not_listed_again_after_a_backup_was_restored(member:
     anna.archive.since = anna.archive.own = (entry(2),)  # the corrected instance
     bert.take(anna)
     anna.archive.kept, anna.archive.own, anna.archive.since = dict(old), (entry(1),), ()
-    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
+    anna.store.own.recover(STUDY, [anna.answer_of(bert)])
     (manifest,) = anna.manifests()
     assert (manifest.version, manifest.entries) == (11, (entry(2),))
     anna.archive.kept = old
     told: list[tuple[int, bytes] | None] = []
-    anna.store.withdraw(STUDY, [], told.append)
+    anna.store.own.withdraw(STUDY, [], told.append)
     assert told[0]
     assert read_body(read_signed(told[0][1]).manifest).entries == ()
 
@@ -336,12 +336,12 @@ def test_a_withdrawn_manifest_at_a_holder_makes_its_origin_sign_nothing(member: 
     anna.store = ManifestStore(
         anna.node, anna.archive, anna.crypto, anna.roster.head, lambda *_: Erasure(1, at_s=1)
     )
-    anna.store.recover_own(STUDY, [anna.answer_of(bert)])
+    anna.store.own.recover(STUDY, [anna.answer_of(bert)])
     assert anna.archive.kept == {}
 
 
 def test_decoded_manifests_are_cached(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "CACHED_ENTRIES", 4)
+    monkeypatch.setattr(manifest_reader, "CACHED_ENTRIES", 4)
     anna = member("anna", entry(1), entry(2))
     bert = member("bert", entry(3), entry(4))
     for _ in range(2):
@@ -349,7 +349,7 @@ def test_decoded_manifests_are_cached(member: Member, monkeypatch: pytest.Monkey
         carl.take(anna)
         carl.take(bert)
         assert len(carl.manifests()) == 2
-        assert len(carl.store._cache) == 1
+        assert len(carl.store._reader._cache) == 1
 
 
 def test_manifests_with_a_real_archive(tmp_path: Path, mesh: Mesh) -> None:

@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from meshpacs.mesh.fetching.manifest_store import ManifestStore
+from meshpacs.mesh.fetching.own_manifests import OwnManifests
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.forgotten_instances import ForgottenInstances
@@ -198,7 +198,7 @@ async def test_an_acknowledged_restore_holds_no_joint_study_back(tmp_path):
 
 
 async def test_new_instances_get_their_copy_although_the_owner_never_joins(tmp_path, monkeypatch):
-    monkeypatch.setattr(ManifestStore, "overtaken", lambda *_: [])  # as in older releases
+    monkeypatch.setattr(OwnManifests, "overtaken", lambda *_: [])  # as in older releases
     async with local_mesh(tmp_path, simulated=True) as mesh:
         _, south = await diverged(mesh, 1, 2, **COPIES)
         await until(lambda: count(south) == 4, limit_s=300)

@@ -19,7 +19,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
 from meshpacs.common.tally import NotDone, Tally
 from meshpacs.mesh.fetching.manifest import StudyManifests
-from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
+from meshpacs.mesh.fetching.manifest_reader import VerifiedManifests
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import (
     Chunk,

@@ -10,7 +10,7 @@ from meshpacs.common.errors import LocalFault, MeshError, PeerFault, fault_withi
 from meshpacs.common.ids import Digest
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.mesh.fetching.manifest import Manifest
-from meshpacs.mesh.fetching.manifest_store import VerifiedManifests
+from meshpacs.mesh.fetching.manifest_reader import VerifiedManifests
 from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.protocol.messages import AskSpace, OfferAnswer
 from meshpacs.node.replication.disks import disk_export, disk_import
