@@ -49,7 +49,7 @@ async def file_results(node: WholeNode) -> None:
 
 async def announce_proposals(node: WholeNode) -> None:
     """Releases up to 0.5.0 stored no announcements, from which proposals are derived now."""
-    announced = await node.practice_store.announced_ids()
-    for proposal in await node.practice_store.proposals():
+    announced = await node.practice_store.changes.announced_ids()
+    for proposal in await node.practice_store.changes.proposals():
         if proposal.old.number not in announced:
             await proposals.adopt(node, proposal)

@@ -46,7 +46,8 @@ from meshpacs.node.study_state.views import (
     ReceiptView,
     StudyStateView,
 )
-from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
+from meshpacs.node.worklist.announced_changes import Proposal
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 from meshpacs.operation.health.views import (
     ArchiveView,
     HealthView,

@@ -14,7 +14,7 @@ from meshpacs.node.corrections.patient_corrections import StudyPart
 from meshpacs.node.incoming.recent_callers import callers_file
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.mpps_status import Order, PerformedStep
-from meshpacs.node.worklist.practice_store import Source
+from meshpacs.node.worklist.practice_file import Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
 from meshpacs.operation.backup.backup import back_up, save_key
 from meshpacs.web.page.studies.study_filters import Filters, keep_filters
@@ -49,7 +49,7 @@ async def add_work_item(node, uid):
 async def refuse_message(node):
     store, patient = node.service.practice_store, StudyPatient("ID77A", "", "HiddenA^Erika", "")
     data, fault = b"PID|||ID77A||HiddenA^Erika", LocalFault("It is wrong.")
-    return await store.refuse(Source("hl7", "RIS"), "ORM^O01", data, fault, (patient,))
+    return await store.refused.refuse(Source("hl7", "RIS"), "ORM^O01", data, fault, (patient,))
 
 
 async def add_step(node, uid):

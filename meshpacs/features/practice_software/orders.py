@@ -21,7 +21,8 @@ from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.node.worklist.entry_files import remove_entry
-from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source, name_for
+from meshpacs.node.worklist.placed_orders import OrderNumbers, PlacedOrder
+from meshpacs.node.worklist.practice_file import Source, name_for
 
 NO_SUCH_ORDER = phrase("This sender has placed no order with this number.")
 
@@ -54,7 +55,7 @@ async def related_orders(
     """A sender's examinations with these order numbers, including cancelled ones."""
     return [
         order
-        for order in await node.practice_store.orders_with(numbers)
+        for order in await node.practice_store.orders.with_numbers(numbers)
         if (order.source, order.numbers.of_appointment) == (source, numbers.of_appointment)
     ]
 
@@ -89,7 +90,8 @@ async def known_orders(node: NodeService, mention: Mention) -> list[PlacedOrder]
 async def _is_for(node: NodeService, order: PlacedOrder, patient: StudyPatient) -> bool:
     """Whether an order has a patient's ID, or the former one because a merge has overtaken it."""
     return may_be(order.patient.patient_id, patient.patient_id) or (
-        patient.number in await node.practice_store.later_ids(order.source, order.patient.number)
+        patient.number
+        in await node.practice_store.changes.later_ids(order.source, order.patient.number)
     )
 
 
@@ -109,7 +111,7 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
     details = order.details
     if mention.received_s is not None:
         entry = await changed_since(node, mention.source, entry, mention.received_s)
-    while name in {other.name for other in await store.orders_with(numbers)}:
+    while name in {other.name for other in await store.orders.with_numbers(numbers)}:
         name = name_for(name)  # a changed examination keeps the name of its first values
     if len(known := await known_orders(node, mention)) > 1:
         raise LocalFault(
@@ -148,11 +150,11 @@ async def place_order(node: NodeService, order: Order) -> PlacedOrder:
     # Told first, so that a message which is repeated after a crash is still new.
     if not known and mention.intent is Intent.NEW and mention.received_s is None:
         # A further procedure with a UID of its own leaves the study of the first one alone.
-        is_further = sent_uid and await store.orders_for(study_uid, entry.accession)
+        is_further = sent_uid and await store.orders.for_study(study_uid, entry.accession)
         accession = "" if is_further else entry.accession
         request = StudyRequest(study_uid, accession, entry.patient.number)
         await node.context.events.ordered.tell(request)
-    await store.save_order(placed)
+    await store.orders.save(placed)
     return placed
 
 
@@ -171,6 +173,6 @@ async def cancel_order(node: NodeService, mention: Mention) -> None:
             file = node.context.home.scheduled / f"{order.name}.json"
             await trio.to_thread.run_sync(remove_entry, node.context.home, file, order.accession)
         at_s = mention.received_s or store.now_s()  # an earlier message may still come
-        await store.save_order(
+        await store.orders.save(
             replace(order, cancelled=True, received_s=at_s, sent_s=mention.sent_s)
         )

@@ -24,8 +24,9 @@ from meshpacs.node.patients.person import (
 )
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.announced_changes import Announcement
 from meshpacs.node.worklist.entry_files import entry_files
-from meshpacs.node.worklist.practice_store import Announcement, Source
+from meshpacs.node.worklist.practice_file import Source
 from meshpacs.query.merge import Match
 from meshpacs.query.same_person import Ids, Reason, compare
 
@@ -88,7 +89,7 @@ async def update_entries(node: NodeService, change: PatientChange) -> None:
     The orders are changed last, because they are needed to tell which entries are the patient's.
     """
     store = node.practice_store
-    orders = await store.orders_of(change.old.number)
+    orders = await store.orders.of_patients(change.old.number)
     of_sender = {order.name for order in orders if order.source == change.source}
 
     is_update = not change.has_new_id
@@ -121,7 +122,7 @@ async def update_entries(node: NodeService, change: PatientChange) -> None:
         await kept.change_patient(change.old.number, changed)
     for order in orders:
         if is_meant(order.name, order.patient) and order.name not in later:
-            await store.save_order(replace(order, patient=change.patient(order.patient)))
+            await store.orders.save(replace(order, patient=change.patient(order.patient)))
 
 
 async def keep_objections(node: NodeService, old: PatientId, new: PatientId) -> None:
@@ -141,7 +142,7 @@ async def is_known(node: NodeService, patient_id: str) -> bool:
     entries = await trio.to_thread.run_sync(entry_files, node.context.home)
     return bool(
         any(entry.patient.number == patient_id for entry in entries)
-        or await node.practice_store.orders_of(patient_id)
+        or await node.practice_store.orders.of_patients(patient_id)
         or await own_studies_with(node, PATIENT_ID, patient_id)
     )
 
@@ -151,7 +152,7 @@ async def takes_used_id(node: NodeService, change: PatientChange) -> bool:
     old, new = change.old, change.patient(change.old)
 
     async def ordered_for(patient: StudyPatient) -> list[StudyPatient]:
-        orders = await node.practice_store.orders_of(patient.number)
+        orders = await node.practice_store.orders.of_patients(patient.number)
         people = (order.patient for order in orders if order.source == change.source)
         return [person for person in people if may_be(person.patient_id, patient.patient_id)]
 
@@ -166,7 +167,7 @@ async def with_survivor(node: NodeService, change: PatientChange) -> PatientChan
     if not change.is_merge or change.values.keys() >= {"patient_name", "birth_date"}:
         return change
     named = Entry(**change.values).patient
-    orders = await node.practice_store.orders_of(named.number)
+    orders = await node.practice_store.orders.of_patients(named.number)
     known = [order.patient for order in orders if order.source == change.source]
     if not known:
         studies = await own_studies_with(node, PATIENT_ID, named.number)
@@ -190,7 +191,7 @@ def change_in(announcement: Announcement) -> PatientChange:
 
 async def changed_since(node: NodeService, source: Source, entry: Entry, since_s: float) -> Entry:
     """An entry after the changes of its patient that a sender has announced since a time."""
-    for announcement in await node.practice_store.announcements(entry.patient_id):
+    for announcement in await node.practice_store.changes.announcements(entry.patient_id):
         is_later = announcement.source == source and announcement.received_s > since_s
         if is_later and may_be(entry.patient.patient_id, announcement.old.patient_id):
             return await changed_since(

@@ -37,15 +37,10 @@ from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
 from meshpacs.node.patients.person import is_unidentified, patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
+from meshpacs.node.worklist.announced_changes import Announcement, Proposal
 from meshpacs.node.worklist.entry_files import entry_files
-from meshpacs.node.worklist.practice_store import (
-    KEPT_S,
-    Announcement,
-    Proposal,
-    Source,
-    name_for,
-    not_waiting,
-)
+from meshpacs.node.worklist.practice_file import KEPT_S, Source, name_for
+from meshpacs.node.worklist.refused_messages import not_waiting
 from meshpacs.query.merge import Match
 from meshpacs.query.same_person import Ids, compare
 
@@ -65,7 +60,7 @@ async def propose(node: NodeService, change: PatientChange) -> None:
     """
     store = node.practice_store
     number = change.old.number
-    earlier = await store.announcements_naming(number)
+    earlier = await store.changes.announcements_naming(number)
     studies = await own_studies_with(node, PATIENT_ID, number)
     sex = change.values.get("sex", "")
     expected = await _expected_patients(node, change)
@@ -110,9 +105,11 @@ async def _expected_patients(node: NodeService, change: PatientChange) -> set[St
     entries = await trio.to_thread.run_sync(entry_files, node.context.home)
     found = {entry.patient for entry in entries if entry.patient.number == number}
     found |= {
-        order.patient for order in await store.orders_of(number) if order.source == change.source
+        order.patient
+        for order in await store.orders.of_patients(number)
+        if order.source == change.source
     }
-    return found | await store.refused_patients(number)
+    return found | await store.refused.patients(number)
 
 
 async def _announce(
@@ -127,12 +124,12 @@ async def _announce(
     number = change.old.number
     uids = {
         *map(study_uid_of, studies),
-        *(order.study_uid for order in await store.orders_of(number)),
+        *(order.study_uid for order in await store.orders.of_patients(number)),
     }
     corrections = (
         correction.name for uid in uids for correction in node.decisions.identities.corrections(uid)
     )
-    await store.announce(
+    await store.changes.announce(
         Announcement(
             name=name_for("announcement", change.old, change.values, received_s),
             source=change.source,
@@ -145,13 +142,14 @@ async def _announce(
             corrections=frozenset(corrections),
             studies=frozenset(uids),
         ),
-        is_seen=bool(former) or any(row.former for row in await store.announcements_naming(number)),
+        is_seen=bool(former)
+        or any(row.former for row in await store.changes.announcements_naming(number)),
     )
     numbers = [number]
     for later in numbers:
-        numbers += {row.old.number for row in await store.announcements_naming(later)} - set(
-            numbers
-        )
+        numbers += {
+            row.old.number for row in await store.changes.announcements_naming(later)
+        } - set(numbers)
     await refresh(node, numbers)
 
 
@@ -204,7 +202,7 @@ async def _about_predecessors(node: NodeService, patient: StudyPatient, study_ui
     if not is_unidentified(patient):
         return set()
     store = node.practice_store
-    announced = await store.announcements(patient.number)
+    announced = await store.changes.announcements(patient.number)
     ends = [at for at, step in enumerate(announced) if change_in(step).has_new_id]
     if knowing := [at for at in ends if study_uid in announced[at].studies]:
         ends = ends[: ends.index(knowing[0])]
@@ -216,8 +214,10 @@ async def _about_predecessors(node: NodeService, patient: StudyPatient, study_ui
 async def _is_in_use_again(node: NodeService, number: str) -> bool:
     """Whether an order for a Patient ID was sent after the last change of that ID."""
     store = node.practice_store
-    orders = await store.orders_of(number)
-    return not all([await store.later_ids(order.source, number, order.sent_s) for order in orders])
+    orders = await store.orders.of_patients(number)
+    return not all(
+        [await store.changes.later_ids(order.source, number, order.sent_s) for order in orders]
+    )
 
 
 async def _steps(
@@ -249,7 +249,7 @@ async def _steps(
 
     while True:
         after = steps[-1].name if steps else ""
-        later = await node.practice_store.announcements(present.number, after)
+        later = await node.practice_store.changes.announcements(present.number, after)
         if (step := next(filter(is_next, later), None)) is None:
             return steps
         steps.append(step)
@@ -267,7 +267,9 @@ async def contradicts_merge(node: NodeService, change: PatientChange) -> bool:
     store = node.practice_store
     number = change.old.number
     changes = [
-        step for step in await store.announcements_naming(number) if change_in(step).has_new_id
+        step
+        for step in await store.changes.announcements_naming(number)
+        if change_in(step).has_new_id
     ]
     if not (change.is_merge and changes and changes[-1].is_merge):
         return False
@@ -275,13 +277,13 @@ async def contradicts_merge(node: NodeService, change: PatientChange) -> bool:
     survivor = change.patient(change.old).number
     if not (may_be(last.old.patient_id, change.old.patient_id) and last.studies):
         return False
-    if survivor in (number, last.new.number, *await store.later_ids(last.source, number)):
+    if survivor in (number, last.new.number, *await store.changes.later_ids(last.source, number)):
         return False
     studies = await own_studies_with(node, PATIENT_ID, number)
     is_removed = node.access_changes.is_removed
     is_dismissed = any(is_removed(_dismissal(last, patient_in(study.record))) for study in studies)
     has_new_study = not set(map(study_uid_of, studies)) <= last.studies
-    return not (is_dismissed or has_new_study or await store.orders_of(number))
+    return not (is_dismissed or has_new_study or await store.orders.of_patients(number))
 
 
 async def as_announced(node: NodeService, patient: StudyPatient, study_uid: str) -> StudyPatient:
@@ -339,16 +341,18 @@ def _survivors(node: NodeService, number: str) -> list[tuple[Spelling, str]]:
 async def refresh(node: NodeService, numbers: Iterable[str]) -> None:
     """Derive the proposals for these Patient IDs again."""
     for number in numbers:
-        async with node.practice_store.proposing:
+        async with node.practice_store.changes.proposing:
             derived = (await _derive(node, number)).values()
-            await node.practice_store.keep_announcements(
+            await node.practice_store.changes.keep_announcements(
                 [step for item in derived for step in item.steps]
             )
-            await node.practice_store.set_proposals(number, [item.proposal for item in derived])
+            await node.practice_store.changes.set_proposals(
+                number, [item.proposal for item in derived]
+            )
 
 
 async def _waiting(node: NodeService, name: str) -> Proposal:
-    for proposal in await node.practice_store.proposals():
+    for proposal in await node.practice_store.changes.proposals():
         if proposal.name == name and (
             found := (await _derive(node, proposal.old.number)).get(name)
         ):
@@ -393,10 +397,10 @@ async def confirm(node: NodeService, name: str) -> Proposal:
     for uid in targets:
         await correct(uid, str(old.patient_id), values, confirmed=True)
     await refresh(node, {old.number, new.number})
-    reports = (message for message in await store.refused() if message.is_report)
+    reports = (message for message in await store.refused.waiting() if message.is_report)
     for message in await messages_about(store, reports, {old.number, new.number}):
         with suppress(LocalFault):  # it goes on waiting
-            await store.retry(message.name)
+            await store.refused.retry(message.name)
     return proposal
 
 
@@ -408,7 +412,7 @@ async def _note_same_person(node: NodeService, proposal: Proposal, uids: Collect
     if not linked_us and is_described_by(proposal.old, proposal.new):
         return
     at_us = node.context.clock.wall()
-    await node.practice_store.note_handled(_applied(at_us))
+    await node.practice_store.repeated.note_handled(_applied(at_us))
     for uid in uids or [""]:
         await notes.sign_change(
             ConfirmedChange(
@@ -470,7 +474,7 @@ class ProposalWatcher(Component):
 
     async def _refresh_all(self) -> None:
         context = self._node.context
-        numbers = await self._store.announced_ids()
+        numbers = await self._store.changes.announced_ids()
         studies = await context.executor.read(context.archive.patient_studies, numbers)
         await refresh(self._node, {study.patient.number for study in studies if not study.former})
 
@@ -482,9 +486,10 @@ class ProposalWatcher(Component):
         if self._may_be_dismissed:
             self._may_be_dismissed = False
             await refresh(
-                self._node, {proposal.old.number for proposal in await self._store.proposals()}
+                self._node,
+                {proposal.old.number for proposal in await self._store.changes.proposals()},
             )
-        if changed and (announced := await self._store.announced_ids()):
+        if changed and (announced := await self._store.changes.announced_ids()):
             context = self._node.context
             studies = await context.executor.read(context.archive.study_patients, list(changed))
             numbers = {patient_in(r).number for study in studies.values() for r in study.records}
@@ -497,17 +502,17 @@ class ProposalWatcher(Component):
         oldest_us = (store.now_s() - KEPT_S) * SECOND
         for change in notes.changes(ended=True):
             if change.at_us > oldest_us and change.at_us not in self._forgotten:
-                await store.forget_change(
+                await store.changes.forget_change(
                     Source(*change.source), change.old.number, change.at_us / SECOND
                 )
                 await refresh(self._node, [change.old.number])
                 self._forgotten.add(change.at_us)
         for change in notes.changes():
             if change.at_us > oldest_us and change.at_us not in self._restored:
-                if not await store.was_handled(_applied(change.at_us)):
+                if not await store.repeated.was_handled(_applied(change.at_us)):
                     await self._apply_again(change, resolver)
                 self._restored.add(change.at_us)
-        numbers = {proposal.old.number for proposal in await store.proposals()}
+        numbers = {proposal.old.number for proposal in await store.changes.proposals()}
         now = await self._node.context.executor.read(self._states, numbers) if numbers else {}
         unchanged = {number for number in now if now[number] == self._derived_from.get(number)}
         await refresh(self._node, numbers - unchanged)
@@ -535,7 +540,7 @@ class ProposalWatcher(Component):
             change = _change_to(source, confirmed, is_merge=confirmed.link is not None)
             if not await _steps(self._node, old, ""):  # or the backup is newer than the message
                 if old.number != new.number:
-                    await self._store.note_new_id(source, old.number, new.number, at_s)
+                    await self._store.changes.note_new_id(source, old.number, new.number, at_s)
                 await update_entries(self._node, replace(change, sent_s=at_s))
                 await _announce(self._node, change, [old], at_s, ())
-        await self._store.note_handled(_applied(confirmed.at_us))
+        await self._store.repeated.note_handled(_applied(confirmed.at_us))

@@ -16,7 +16,9 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import PERSON_TAGS, patient_in, study_uid_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import PlacedOrder, PracticeStore, RefusedMessage
+from meshpacs.node.worklist.placed_orders import PlacedOrder
+from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION, STUDY_DATE
 from meshpacs.query.query import Query
@@ -94,7 +96,9 @@ async def patient_ids_in(store: PracticeStore, message: RefusedMessage) -> set[s
     """The Patient IDs in a waiting message, and those by which its sender has replaced them."""
     numbers = {patient.number for patient in message.patients}
     return numbers | {
-        later_id for number in numbers for later_id in await store.later_ids(message.source, number)
+        later_id
+        for number in numbers
+        for later_id in await store.changes.later_ids(message.source, number)
     }
 
 

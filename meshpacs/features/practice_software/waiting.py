@@ -17,7 +17,8 @@ from meshpacs.node.core.checks import staff_work_level
 from meshpacs.node.corrections.linked_patients import entries_to_check
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage, not_waiting
+from meshpacs.node.worklist.announced_changes import Proposal
+from meshpacs.node.worklist.refused_messages import RefusedMessage, not_waiting
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION, moment_of
 
@@ -52,8 +53,8 @@ async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:
     refused = (sender.host for sender in hl7_senders.all() if sender.rejected == "unlisted")
     hosts = [host for host in refused if not is_listed(host, listed)]
     return WaitingView(
-        await store.refused(),
-        await store.proposals(),
+        await store.refused.waiting(),
+        await store.changes.proposals(),
         hosts,
         dict(sorted(store.ignored.items())),
         await departments(store),
@@ -86,14 +87,16 @@ async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") ->
     if study_uid and len(names) > 1:
         raise LocalFault("A study can be chosen for one report only.", "Name one message.")
     found = [
-        message.name for message in await node.practice_store.refused() if message.name in names
+        message.name
+        for message in await node.practice_store.refused.waiting()
+        if message.name in names
     ]
     if set(found) != set(names):
         raise not_waiting()
     reasons = []
     for name in found:
         try:
-            await node.practice_store.retry(name, study_uid)
+            await node.practice_store.refused.retry(name, study_uid)
         except LocalFault as fault:
             reasons.append(str(fault))
     return RetriedView(len(found) - len(reasons), reasons)
@@ -101,14 +104,18 @@ async def retry(node: NodeService, names: Sequence[str], study_uid: str = "") ->
 
 async def dismiss(node: NodeService, names: Sequence[str]) -> DismissedView:
     """Delete refused messages or proposals. Raises if one is not waiting."""
-    patients = {message.name: message.patients for message in await node.practice_store.refused()}
-    proposed = {proposal.name: proposal for proposal in await node.practice_store.proposals()}
+    patients = {
+        message.name: message.patients for message in await node.practice_store.refused.waiting()
+    }
+    proposed = {
+        proposal.name: proposal for proposal in await node.practice_store.changes.proposals()
+    }
     patients |= {name: (proposal.old,) for name, proposal in proposed.items()}
     if not patients.keys() >= set(names):
         raise not_waiting()
     for name in proposed.keys() & names:
         await proposals.dismiss(node, proposed[name])
-    await node.practice_store.remove(set(names) - proposed.keys())
+    await node.practice_store.file.remove(set(names) - proposed.keys())
     for name in set(names):
         patient = next((patient.patient_id for patient in patients[name]), None)
         detail = "dismissed a message of practice software"
@@ -122,7 +129,7 @@ async def dismiss(node: NodeService, names: Sequence[str]) -> DismissedView:
 
 
 async def problems(node: NodeService) -> list[Problem]:
-    if not (refused := await node.practice_store.refused()):
+    if not (refused := await node.practice_store.refused.waiting()):
         return []
     received_us = (int(message.received_s * SECOND) for message in refused)
     problem = Problem(

@@ -593,7 +593,7 @@ class PatientCorrections(Component):
         Many modalities drop an order's issuer, so that its images get this clinic's.
         """
         entries = await trio.to_thread.run_sync(entry_files, self._context.home)
-        known = [order.patient for order in await self._practice.orders_of(patient.number)]
+        known = [order.patient for order in await self._practice.orders.of_patients(patient.number)]
         known += (entry.patient for entry in entries if entry.patient.number == patient.number)
         known = [
             other

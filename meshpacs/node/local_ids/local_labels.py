@@ -219,7 +219,7 @@ class LocalLabels(Component):
         """Whether an ID has this clinic's issuer, or is in an order of its practice software."""
         if patient_id.issuer == self._patients.own_issuer:
             return True
-        orders = await self._practice.orders_of(patient_id.number)
+        orders = await self._practice.orders.of_patients(patient_id.number)
         return bool(patient_id.issuer) and any(
             order.patient.patient_id == patient_id for order in orders
         )

@@ -12,7 +12,8 @@ from meshpacs.node.patients.person import SEX, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.performed_steps import PerformedSteps
-from meshpacs.node.worklist.practice_store import PlacedOrder, PracticeStore
+from meshpacs.node.worklist.placed_orders import PlacedOrder
+from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.reported_images import NO_IMAGES
 from meshpacs.query.same_person import Ids, compare
@@ -45,7 +46,7 @@ class OrderedStudies(Component):
         entries = await trio.to_thread.run_sync(entry_files, self._home)
         others = await self.in_worklist_folder() if self.in_worklist_folder else ()
         return [
-            *await self._practice.order_numbers(),
+            *await self._practice.orders.numbers(),
             *((uid, "", "") for uid in await self._performed.study_uids()),
             *((entry.study_uid, entry.accession, entry.patient.number) for entry in entries),
             *((order.study_uid, order.accession, order.patient.number) for order in others),
@@ -64,7 +65,7 @@ class OrderedStudies(Component):
     async def with_ids(self, numbers: Collection[str]) -> list[OrderedStudy]:
         """The studies of the worklist entries and orders that have one of these Patient IDs."""
         entries = [entry for entry in await self.in_worklist() if entry.patient.number in numbers]
-        return entries + _not_cancelled(await self._practice.orders_of(*numbers))
+        return entries + _not_cancelled(await self._practice.orders.of_patients(*numbers))
 
     async def ordered_for(self, number: str) -> list[tuple[float, StudyPatient]]:
         """The last change and the patient of each order, entry and step with this Patient ID.
@@ -72,7 +73,7 @@ class OrderedStudies(Component):
         The worklist files of other programs have the time 0.
         """
         others = await self.in_worklist_folder() if self.in_worklist_folder else ()
-        orders = await self._practice.orders_of(number)
+        orders = await self._practice.orders.of_patients(number)
         entries = await trio.to_thread.run_sync(entry_files, self._home)
         steps = await self._performed.with_patient_id(number)
         return [
@@ -96,7 +97,7 @@ class OrderedStudies(Component):
         steps = await self._performed.of_studies([uid])
         if any(step.modality not in NO_IMAGES for step in steps):
             return True
-        placed = await self._practice.orders_for(uid, accession)
+        placed = await self._practice.orders.for_study(uid, accession)
         orders = _not_cancelled(placed) + await self.in_worklist()
         return any(
             order.study_uid == uid

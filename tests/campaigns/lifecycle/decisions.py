@@ -10,7 +10,7 @@ from meshpacs.features.practice_software.patient_changes import (
 )
 from meshpacs.features.practice_software.proposals import confirm, propose
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.practice_store import Source
+from meshpacs.node.worklist.practice_file import Source
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.commands import note_lifted, note_restricted
 from tests.campaigns.lifecycle.faults import stopped
@@ -97,7 +97,7 @@ async def merge(world: World, owner: Clinic, patient: str) -> None:
         await propose(node, change)
         await update_worklist(node, change)
         earlier = node.decisions.identities.changes()
-        for proposal in await node.practice_store.proposals():
+        for proposal in await node.practice_store.changes.proposals():
             if proposal.old.number == patient:
                 with suppress(LocalFault):  # as a correction is, if a study must be fetched first
                     await confirm(node, proposal.name)

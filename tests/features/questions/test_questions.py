@@ -13,7 +13,7 @@ from meshpacs.features.practice_software.proposals import confirm, propose
 from meshpacs.mesh.protocol import messages
 from meshpacs.mesh.protocol.messages import QuestionRefusal, QuestionState
 from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisitor
-from meshpacs.node.worklist.practice_store import Source
+from meshpacs.node.worklist.practice_file import Source
 from tests.node.readers.practices import ANNA, OTHER, STUDY, image, listed, practices, receive
 from tests.node.replication.test_absences import absence, stop_cleanly
 from tests.node.restrictions.test_consents import choose
@@ -179,7 +179,7 @@ async def test_a_question_follows_a_merge_but_not_to_another_person(three, askin
     node, values = three.west.service, {"patient_id": "90", "patient_name": "Quastel^Irma"}
     old = (await node.patients.person_of(uid)).patient
     await propose(node, PatientChange(Source("hl7", "RIS"), old, values, is_merge=True))
-    await confirm(node, (await node.practice_store.proposals())[0].name)
+    await confirm(node, (await node.practice_store.changes.proposals())[0].name)
     assert [each.state for each in await shown(three.west)] == ["delivered"]
     await correct(three.west, uid, "91")
     await reaches(three.west, "withdrawn")

@@ -22,7 +22,8 @@ from meshpacs.node.service import NodeService
 from meshpacs.node.worklist import mpps_status
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.mpps_status import PerformedStep, ScheduledStep, State, read_progress
-from meshpacs.node.worklist.practice_store import OrderNumbers, Source
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import Source
 from meshpacs.node.worklist.work_item_rules import REQUIRED
 from meshpacs.operation.health.views import PeerState
 from tests.features.research.collections.lab import ct, store
@@ -88,7 +89,7 @@ async def test_an_erasure_spares_appointments_later_rows_and_another_person_with
     await node.service.decisions.reconcile([STUDY])
     assert "1.5" in await items(node)
     assert entry_files(node.home)
-    assert await node.service.practice_store.orders()
+    assert await node.service.practice_store.orders.standing()
 
 
 @pytest.mark.expensive
@@ -114,7 +115,7 @@ async def test_only_a_correction_to_another_person_detaches(mesh, name, number, 
     await add_item(node, "1.1", study=STUDY)
     values = typed_values(name, number, born, None)
     view = await node.service.patient_corrections.correct(STUDY, "", values, confirmed=True)
-    (entry,), (order,) = entry_files(node.home), await node.service.practice_store.orders()
+    (entry,), (order,) = entry_files(node.home), await node.service.practice_store.orders.standing()
     assert view.entries_detached == (entry.accession,) * is_detached
     assert entry.study_uid == order.study_uid == (await items(node))["1.1"]
     assert (entry.study_uid != STUDY, entry.patient) == (is_detached, ERIKA.patient)
@@ -130,7 +131,7 @@ async def test_an_announced_id_detaches_nothing_from_a_corrected_study(mesh):
     await propose(service, change)
     await update_worklist(service, change)
     await service.decisions.reconcile([STUDY])
-    await confirm(service, (await service.practice_store.proposals())[0].name)
+    await confirm(service, (await service.practice_store.changes.proposals())[0].name)
     assert [each.study_uid for each in entry_files(node.home)] == [STUDY]
 
 
@@ -142,7 +143,7 @@ async def test_a_merge_names_the_survivor_first_and_keeps_a_restriction(mesh):
     await update_worklist(service, change)
     assert await service.restrictions.covering(PatientId("9000", "NORD"))
     await propose(service, change)
-    await confirm(service, (await service.practice_store.proposals())[0].name)
+    await confirm(service, (await service.practice_store.changes.proposals())[0].name)
     for number, issuer in (("ID77A", "NORD"), ("ID77A", "RIS"), ("9000", "")):
         patient = StudyPatient(number, issuer, ERIKA.patient_name, ERIKA.birth_date)
         assert service.decisions.known_as(patient)[0].number == "9000"
@@ -189,7 +190,7 @@ async def give_new_id(service):
     change = PatientChange(RIS, ERIKA.patient, {"patient_id": "9000"}, is_merge=False)
     await propose(service, change)
     await update_worklist(service, change)
-    await confirm(service, (await service.practice_store.proposals())[0].name)
+    await confirm(service, (await service.practice_store.changes.proposals())[0].name)
 
 
 async def test_a_finished_examination_stays_finished_under_a_new_patient_id(mesh):

@@ -9,7 +9,8 @@ from meshpacs.features.reports.views import DraftView
 from meshpacs.mesh.signed_notes.batches import batch_scope
 from meshpacs.mesh.signed_notes.study_notes import Act, StudyNote, erasure_scope, write_note
 from meshpacs.node.worklist.entry_files import entry_files
-from meshpacs.node.worklist.practice_store import OrderNumbers, Source
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import Source
 from tests.node.erasure.erasing_nodes import pass_a_week
 from tests.node.readers.practices import image, receive
 from tests.node.whole_nodes import local_mesh
@@ -54,7 +55,7 @@ async def records(node):
 
 
 async def orders(node):
-    return len(await node.service.practice_store.orders()), len(entry_files(node.home))
+    return len(await node.service.practice_store.orders.standing()), len(entry_files(node.home))
 
 
 def signed_elsewhere(owner, uid, at_s, *, is_batch=False):

@@ -31,7 +31,9 @@ from meshpacs.features.practice_software.model.examinations import fitted_descri
 from meshpacs.features.practice_software.orders import Mention, Order, place_order
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import OrderNumbers, RefusedMessage, Source, name_for
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import Source, name_for
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 from meshpacs.typed.modalities import MODALITIES, codes_of
 
 SHOW_S = 60.0
@@ -94,7 +96,7 @@ class GdtRequests(Component):
 
     def __post_init__(self) -> None:
         self._store = self._node.practice_store
-        self._store.retries["gdt"] = self._retry
+        self._store.refused.retries["gdt"] = self._retry
         self._shown: dict[str, tuple[float, StudyPatient]] = {}
         """Each sender's last request to show a patient, and when it expires."""
 
@@ -110,7 +112,9 @@ class GdtRequests(Component):
                 records = read_records(data)
             kind = first_type(data)
             patients = tuple(_patient_of(record, "").patient for record in records)
-            return await self._store.refuse(Source("gdt", name), kind, data, fault, patients)
+            return await self._store.refused.refuse(
+                Source("gdt", name), kind, data, fault, patients
+            )
         return True
 
     async def _retry(self, refused: RefusedMessage, data: bytes, _study_uid: str) -> None:
@@ -127,9 +131,9 @@ class GdtRequests(Component):
             try:
                 if record is records[-1] and extent_of(data) is Extent.SHORT:
                     _require(record, Field.FAMILY_NAME, Field.GIVEN_NAME, Field.BIRTH_DATE)
-                if not await self._store.was_handled(digest):
+                if not await self._store.repeated.was_handled(digest):
                     await self._apply_record(parts, record, _Place(name, number, written_s))
-                    await self._store.note_handled(digest)
+                    await self._store.repeated.note_handled(digest)
             except InvalidValue as fault:
                 field = _FIELDS.get(fault.field, Field.RECORD_TYPE)
                 faults.append(
@@ -179,7 +183,7 @@ class GdtRequests(Component):
         )
         same = place.file, place.number, today, entry.patient_id, entry.birth_date, described, test
         numbers = OrderNumbers(name_for(*same)[:16])
-        while orders := await self._store.orders_with(numbers):
+        while orders := await self._store.orders.with_numbers(numbers):
             if abs(float(orders[0].details["written_s"]) - place.written_s) <= REWRITTEN_S:
                 break
             numbers = OrderNumbers(name_for(numbers)[:16])

@@ -6,14 +6,14 @@ Its tables are in the file of `PracticeStore`, which expires their rows and appl
 from collections.abc import Iterable
 from enum import StrEnum
 from sqlite3 import Connection
-from typing import Any
 
 import msgspec
 
 from meshpacs.common import limits
 from meshpacs.common.ids import DAY_S
 from meshpacs.common.structs import Component, Frozen
-from meshpacs.node.worklist.practice_store import PracticeStore, RefusedMessage
+from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 
 COUNTED_S = 30 * DAY_S
 """Seconds for which a department's counted messages are kept."""
@@ -47,12 +47,9 @@ class DepartmentStore(Component):
 
     _store: PracticeStore
 
-    async def _rows(self, statement: str, *values: object) -> list[Any]:
-        return await self._store.file.execute(statement, *values) if self._store.is_used else []
-
     async def all(self) -> list[Department]:
         """The departments with a decision or with recently counted messages, without `waiting`."""
-        rows = await self._rows(
+        rows = await self._store.file.rows(
             "SELECT sender, code, decision, modality, counted, count(counted.code)"
             " FROM departments LEFT JOIN counted USING (sender, code) GROUP BY sender, code"
         )
@@ -77,7 +74,9 @@ class DepartmentStore(Component):
             code: Department(
                 sender=sender, code=code, decision=Decision(decision), modality=modality
             )
-            for code, decision, modality in await self._rows(select, sender, Decision.UNDECIDED)
+            for code, decision, modality in await self._store.file.rows(
+                select, sender, Decision.UNDECIDED
+            )
         }
 
     async def decide(self, department: Department) -> None:
@@ -138,16 +137,20 @@ class DepartmentStore(Component):
     async def codes_with(self, orders: Iterable[bytes]) -> set[str]:
         """The departments that have a kept order with one of these digests."""
         select = "SELECT code FROM counted WHERE instr(orders, ?)"
-        return {code for digest in orders for (code,) in await self._rows(select, digest.hex())}
+        return {
+            code
+            for digest in orders
+            for (code,) in await self._store.file.rows(select, digest.hex())
+        }
 
     async def kept(self, department: Department) -> list[RefusedMessage]:
         select = "SELECT document FROM counted WHERE sender = ? AND code = ? ORDER BY rowid"
-        rows = await self._rows(select, department.sender, department.code)
+        rows = await self._store.file.rows(select, department.sender, department.code)
         return [msgspec.json.decode(document, type=RefusedMessage) for (document,) in rows]
 
     async def data_of(self, name: str) -> bytes | None:
         """The bytes of a kept message; None if it is gone."""
-        rows = await self._rows("SELECT data FROM counted WHERE name = ?", name)
+        rows = await self._store.file.rows("SELECT data FROM counted WHERE name = ?", name)
         return rows[0][0] if rows else None
 
 

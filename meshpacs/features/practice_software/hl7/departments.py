@@ -13,7 +13,9 @@ from meshpacs.features.practice_software.hl7.services import is_imaging_section
 from meshpacs.features.practice_software.orders import NO_SUCH_ORDER
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import PracticeStore, RefusedMessage, name_for
+from meshpacs.node.worklist.practice_file import name_for
+from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 from meshpacs.typed.modalities import read_modality
 
 
@@ -30,7 +32,7 @@ async def departments(store: PracticeStore) -> list[Department]:
     found = {(row.sender, row.code): row for row in await DepartmentStore(store).all()}
     waiting = Counter(
         (message.source.application, code)
-        for message in await store.refused()
+        for message in await store.refused.waiting()
         for code in message.departments
     )
     for (sender, code), count in waiting.items():
@@ -103,7 +105,7 @@ async def _retry_messages(store: PracticeStore, department: Department) -> tuple
     reasons: list[str] = []
     messages = [
         message
-        for message in await store.refused()
+        for message in await store.refused.waiting()
         if message.source.application == department.sender
         and (department.code in message.departments or NO_SUCH_ORDER in message.reason)
     ]
@@ -113,7 +115,7 @@ async def _retry_messages(store: PracticeStore, department: Department) -> tuple
         for message in sorted(messages, key=lambda message: message.received_s):
             try:
                 await (
-                    store.retry(message.name)
+                    store.refused.retry(message.name)
                     if message.name in refused
                     else _apply_kept(store, message)
                 )
@@ -145,15 +147,15 @@ async def _apply_kept(store: PracticeStore, message: RefusedMessage) -> None:
         return
     refusal = None
     try:
-        await store.retries[message.source.format](message, data, "")
+        await store.refused.retries[message.source.format](message, data, "")
     except LocalFault as fault:
         refusal = fault
     waiting = replace(message, name=name_for(message.name))
-    if refusal and not await store.keep_refused(waiting, data, refusal):
+    if refusal and not await store.refused.keep(waiting, data, refusal):
         raise _NoRoom(
             "Too many messages are waiting, so the other orders stay kept.",
             "Deal with the refused messages, and decide again.",
         ) from refusal
-    await store.remove([message.name])
+    await store.file.remove([message.name])
     if refusal:
         raise refusal

@@ -12,7 +12,7 @@ from meshpacs.features.practice_software.studies import messages_about
 from meshpacs.node.core.study_changes import POLL_S, Changed, StudyChanges
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import RefusedMessage
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 
 
 class EarlyReports:
@@ -48,4 +48,4 @@ class EarlyReports:
         for message in messages:
             act_for(ActingUser(f"HL7 {message.source.application}".strip(), ""))
             with suppress(LocalFault):  # it goes on waiting, with this reason
-                await self._node.practice_store.retry(message.name)
+                await self._node.practice_store.refused.retry(message.name)

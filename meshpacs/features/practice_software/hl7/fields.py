@@ -21,7 +21,9 @@ from meshpacs.features.practice_software.hl7.codec import (
 )
 from meshpacs.features.practice_software.model.examinations import side_in
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.practice_store import OrderNumbers, RefusedMessage, Source
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import Source
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 
 MAX_CHARACTERS = 200
 """Characters of an identifier or name that are read. Longer ones are too long for DICOM anyway."""

@@ -22,7 +22,8 @@ from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.node.patients.patient_links import NewDecision
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import Proposal, Source, name_for
+from meshpacs.node.worklist.announced_changes import Proposal
+from meshpacs.node.worklist.practice_file import Source, name_for
 from meshpacs.query.same_person import Ids, Reason, compare
 
 MAX_LINKS = limits.MAX_PATIENT_LINKS * 3 // 4
@@ -40,10 +41,10 @@ async def join_former_ids(node: NodeService, message: Message) -> None:
         for former in others:
             # Once is enough: staff may have removed the link, or dismissed the proposal.
             digest = bytes.fromhex(name_for("former ID", former, present))
-            if await store.was_handled(digest) or await _join(
+            if await store.repeated.was_handled(digest) or await _join(
                 node, source, former=former, present=present
             ):
-                await store.note_handled(digest)
+                await store.repeated.note_handled(digest)
 
 
 def _is_valid(pid: Segment, patient: StudyPatient) -> bool:
@@ -125,7 +126,7 @@ async def _in_studies(node: NodeService, sent: StudyPatient) -> dict[StudyPatien
 
 async def _in_orders(node: NodeService, sent: StudyPatient) -> list[StudyPatient]:
     """The patients with an ID in orders, whose images may still come."""
-    orders = await node.practice_store.orders_of(sent.number)
+    orders = await node.practice_store.orders.of_patients(sent.number)
     ordered = dict.fromkeys(
         order.patient for order in orders if order.patient.issuer == sent.issuer
     )

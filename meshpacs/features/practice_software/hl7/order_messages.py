@@ -35,7 +35,8 @@ from meshpacs.features.practice_software.model.examinations import (
 from meshpacs.features.practice_software.patient_changes import keep_objections
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source
+from meshpacs.node.worklist.placed_orders import OrderNumbers, PlacedOrder
+from meshpacs.node.worklist.practice_file import Source
 from meshpacs.typed.modalities import codes_of
 
 NEW = ("NW", "SN", "CH", "RO", "PA")
@@ -148,7 +149,7 @@ async def apply_orders(node: NodeService, message: Message, arrival: Arrival) ->
     checked = []
     others = list(requests.others)
     for request in requests.imaging:
-        related = await store.orders_with(request.numbers)
+        related = await store.orders.with_numbers(request.numbers)
         if not related and await _cancels_other_order(node, source, request):
             others.append(OtherOrder(request.numbers, request.intent, Purpose.OTHER, request.place))
             continue
@@ -259,7 +260,7 @@ async def _patient_of(
     An order of 0.4.0 keeps its Patient ID, which its images may have by now. So does an order
     whose patient was merged while the message was on its way.
     """
-    later = await node.practice_store.later_ids(source, sent[0].number) if related else []
+    later = await node.practice_store.changes.later_ids(source, sent[0].number) if related else []
     for order in related:
         was_merged = order.patient.number != sent[0].number and order.patient.number in later
         if was_merged:

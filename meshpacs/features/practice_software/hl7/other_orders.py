@@ -11,13 +11,10 @@ from meshpacs.features.practice_software.hl7.department_store import DepartmentS
 from meshpacs.features.practice_software.hl7.services import Purpose
 from meshpacs.features.practice_software.model.examinations import Intent
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import (
-    OrderNumbers,
-    PracticeStore,
-    RefusedMessage,
-    Source,
-    name_for,
-)
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import Source, name_for
+from meshpacs.node.worklist.practice_store import PracticeStore
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 
 
 class OtherOrder(Frozen):
@@ -59,16 +56,16 @@ def _digests(source: Source, *orders: OrderNumbers) -> list[bytes]:
 
 
 async def was_counted(store: PracticeStore, source: Source, numbers: OrderNumbers) -> bool:
-    return any([await store.was_handled(digest) for digest in _digests(source, numbers)])
+    return any([await store.repeated.was_handled(digest) for digest in _digests(source, numbers)])
 
 
 async def was_doubted(store: PracticeStore, source: Source, numbers: OrderNumbers) -> bool:
-    return await store.was_handled(bytes.fromhex(service_digest(source, numbers)))
+    return await store.repeated.was_handled(bytes.fromhex(service_digest(source, numbers)))
 
 
 async def forget(store: PracticeStore, source: Source, orders: Iterable[OrderNumbers]) -> None:
     """Forget that these orders were only counted, so that their cancellations no longer are."""
-    await store.forget_handled(*_digests(source, *orders))
+    await store.repeated.forget_handled(*_digests(source, *orders))
 
 
 async def set_aside(
@@ -100,9 +97,9 @@ async def set_aside(
 
     if doubtful := [order for order in others if order.purpose is Purpose.DOUBTFUL]:
         waiting = part(doubtful, (order.department for order in doubtful))
-        await store.note_handled(*map(bytes.fromhex, waiting.only))
+        await store.repeated.note_handled(*map(bytes.fromhex, waiting.only))
         refusal = doubtful[0].refusal()
-        waits_apart = has_imaging and await store.keep_refused(waiting, arrival.data, refusal)
+        waits_apart = has_imaging and await store.refused.keep(waiting, arrival.data, refusal)
         if not waits_apart:
             raise refusal
 
@@ -122,4 +119,4 @@ async def set_aside(
     for code, orders in kept.items():
         placed = (order.numbers for order in orders if order.intent is not Intent.CANCEL)
         await table.keep(code, part(orders, [code]), arrival.data, _digests(source, *placed))
-    await store.note_handled(*_digests(source, *(order.numbers for order in counted)))
+    await store.repeated.note_handled(*_digests(source, *(order.numbers for order in counted)))

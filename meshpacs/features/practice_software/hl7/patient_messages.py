@@ -90,14 +90,16 @@ async def _apply(node: NodeService, change: PatientChange, *, is_update: bool) -
     """Propose a change for the studies, and update the worklist. False: no value is applied."""
     store = node.practice_store
     old_id = change.old.number
-    is_outdated = is_update and not await store.note_update(change.source, old_id, change.sent_s)
+    is_outdated = is_update and not await store.repeated.note_update(
+        change.source, old_id, change.sent_s
+    )
     if is_outdated:
         change = replace(change, values={})  # only its warnings still count
     new_id = change.patient(change.old).number
     if new_id != old_id:
-        await store.note_new_id(change.source, old_id, new_id, change.sent_s)
+        await store.changes.note_new_id(change.source, old_id, new_id, change.sent_s)
         # A later message may have arrived first, and have replaced the new ID in its turn.
-        if later := await store.later_ids(change.source, new_id, change.sent_s):
+        if later := await store.changes.later_ids(change.source, new_id, change.sent_s):
             change = replace(change, values=change.values | {"patient_id": later[-1]})
     complete = await patient_changes.with_survivor(node, change)
     if change.values:
@@ -112,8 +114,9 @@ async def _conflict(node: NodeService, change: PatientChange) -> LocalFault | No
     old = change.old.number
     new = change.patient(change.old).number
     if (
-        await store.was_given(old, change.sent_s)
-        and old not in await store.later_ids(change.source, new, change.sent_s)  # not undone
+        await store.changes.was_given(old, change.sent_s)
+        and old
+        not in await store.changes.later_ids(change.source, new, change.sent_s)  # not undone
         and await patient_changes.is_known(node, old)
     ):
         return LocalFault(

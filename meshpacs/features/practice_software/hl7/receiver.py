@@ -36,7 +36,8 @@ from meshpacs.features.practice_software.orders import NO_SUCH_ORDER
 from meshpacs.features.practice_software.studies import messages_about
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import RefusedMessage, name_for
+from meshpacs.node.worklist.practice_file import name_for
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 from meshpacs.typed.hl7_charsets import UTF_8, codec_of
 
 TYPES = {
@@ -84,7 +85,7 @@ class Receiver:
             "reports": partial(apply_reports, node, reports),
         }
         self._one = trio.StrictFIFOLock()
-        self._store.retries["hl7"] = self._retry
+        self._store.refused.retries["hl7"] = self._retry
 
     async def answer(self, frame: Frame, host: str) -> bytes | None:
         """Apply or refuse a message, and return its ACK; None if the message is itself an ACK."""
@@ -100,8 +101,8 @@ class Receiver:
                 message = await self._parse(data)
                 act_for(ActingUser(f"HL7 {at(message.first('MSH'), 3).text}".strip(), host))
                 unused = await self._apply_once(message, Arrival(data=data))
-                if await self._store.is_refused(name := name_for(data)):
-                    await self._store.remove([name])
+                if await self._store.refused.is_waiting(name := name_for(data)):
+                    await self._store.file.remove([name])
             except Refusal as error:
                 # The traceback would keep the message in memory, in a reference cycle.
                 refusal = error.with_traceback(None)
@@ -122,21 +123,25 @@ class Receiver:
         subject, _ = TYPES.get(message.first("MSH").text(9), ("", ()))
         number = fields.patient_of(message.first("PID"), self._node.patients.own_issuer).number
         if subject == "orders":
-            waiting = [row for row in await self._store.refused() if NO_SUCH_ORDER in row.reason]
-        elif subject == "reports" and await self._store.ended(number):
+            waiting = [
+                row for row in await self._store.refused.waiting() if NO_SUCH_ORDER in row.reason
+            ]
+        elif subject == "reports" and await self._store.repeated.ended(number):
             waiting = await self.refused_reports()
         else:
             return
         source = fields.source_of(message.first("MSH"))
-        numbers = {number, *await self._store.later_ids(source, number)} if waiting else set()
+        numbers = (
+            {number, *await self._store.changes.later_ids(source, number)} if waiting else set()
+        )
         for refused in await messages_about(self._store, waiting, numbers):
             with suppress(LocalFault):  # it goes on waiting
-                await self._store.retry(refused.name)
+                await self._store.refused.retry(refused.name)
 
     async def refused_reports(self) -> list[RefusedMessage]:
         """The waiting ORU and MDM messages, with one that is just being refused."""
         async with self._one:
-            return [message for message in await self._store.refused() if message.is_report]
+            return [message for message in await self._store.refused.waiting() if message.is_report]
 
     async def _retry(self, refused: RefusedMessage, data: bytes, study_uid: str) -> None:
         arrival = Arrival(
@@ -161,7 +166,7 @@ class Receiver:
         the time counts only for a control ID that has come with different contents.
         """
         header = message.first("MSH")
-        known = self._store.was_handled
+        known = self._store.repeated.was_handled
         other = OTHER_TYPES & {header.text(9), fields.kind_of(message)}
         if other and not message.all("MSH")[1:]:
             self._store.ignored[min(other)] += 1
@@ -183,7 +188,9 @@ class Receiver:
         if unused := await self._appliers[subject](message, arrival):
             self._store.ignored[fields.kind_of(message)] += 1
         else:
-            await self._store.note_handled(reused if is_used else control_id, content, exact)
+            await self._store.repeated.note_handled(
+                reused if is_used else control_id, content, exact
+            )
         return unused
 
     async def _keep(self, data: bytes, message: Message, refusal: Refusal) -> Refusal:
@@ -193,7 +200,7 @@ class Receiver:
             now_s = self._store.now_s()
             waiting = fields.as_waiting(message, name_for(data), own_issuer, now_s)
             waiting = await self._described(waiting, message, refusal)
-            if await self._store.keep_refused(waiting, data, refusal):
+            if await self._store.refused.keep(waiting, data, refusal):
                 return refusal
         if not isinstance(refusal, NoStudy):
             return refusal

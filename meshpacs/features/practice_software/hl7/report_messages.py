@@ -27,7 +27,7 @@ from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import name_for
+from meshpacs.node.worklist.practice_file import name_for
 
 ENDED = "A later message has withdrawn this report."
 NOT_STORED = "No stored report is withdrawn. If it still arrives, it has no effect."
@@ -63,7 +63,7 @@ async def apply_reports(
     found = []
     source = fields.source_of(message.first("MSH"))
     for report in sent:
-        later = await store.later_ids(source, report.patients[0].number)
+        later = await store.changes.later_ids(source, report.patients[0].number)
         patients = (
             *report.patients,
             *(replace(report.patients[0], number=number) for number in later),
@@ -109,7 +109,9 @@ async def _place(
     store = node.practice_store
     number = report.patients[0].number
     chosen = arrival.study_uid
-    known = [end for number in patient_ids(node, report) for end in await store.ended(number)]
+    known = [
+        end for number in patient_ids(node, report) for end in await store.repeated.ended(number)
+    ]
     has_waited = arrival.received_s is not None
     ends = [end for end in known if report.is_ended_by(end, has_waited=has_waited)]
     try:
@@ -117,7 +119,7 @@ async def _place(
     except NoStudy as fault:
         if report.document or not isinstance(fault, SeveralStudies):
             if report.withdraws:
-                await store.note_ended(number, report.ending(report.document))
+                await store.repeated.note_ended(number, report.ending(report.document))
             elif any(end.is_withdrawn for end in ends):
                 return _NoAction(ENDED)
         return _NoAction(await _without_study(node, reports, report, fault))
@@ -130,7 +132,7 @@ async def _place(
     ]
     if report.withdraws:
         ending = replace(report.ending(report.document), study="" if report.document else study)
-        await store.note_ended(number, ending)
+        await store.repeated.note_ended(number, ending)
     elif any(end.is_withdrawn for end in ends):
         return _NoAction(ENDED)
     await _check_not_elsewhere(node, reports, report, study_uid)
@@ -141,7 +143,7 @@ async def _check_not_elsewhere(
     node: NodeService, reports: Reports, report: SentReport, study_uid: str
 ) -> None:
     """Raise `Refusal` if the document that a report ends is valid only in another study."""
-    other = await node.practice_store.noted_study(report.ended_document)
+    other = await node.practice_store.repeated.noted_study(report.ended_document)
     is_elsewhere = other not in ("", study_uid) and await _has_valid(reports, report, other)
     if is_elsewhere and not await _has_valid(reports, report, study_uid):
         elsewhere = LocalFault(
@@ -202,10 +204,10 @@ async def _store(
             uids.append(await reports.receive(study_uid, report.key, content, version, lineage))
         stored[uids[-1]] = study_uid, report.contents
     if report.document and not report.withdraws and any(uids):
-        await node.practice_store.note_study(report.document, study_uid)
+        await node.practice_store.repeated.note_study(report.document, study_uid)
     if report.parent:
         ending = report.ending(report.parent)
-        await node.practice_store.note_ended(report.patients[0].number, ending)
+        await node.practice_store.repeated.note_ended(report.patients[0].number, ending)
     if report.withdraws:
         await _erase_withdrawn(node, reports, study_uid)
         return "" if any(uids) else NOT_STORED
@@ -251,7 +253,7 @@ async def _is_filed(
     Staff may have chosen a study for it, or may not have confirmed a merge yet.
     """
     studies = await studies_of_patient(node, withdrawal)
-    noted = await node.practice_store.noted_study(withdrawal.document)
+    noted = await node.practice_store.repeated.noted_study(withdrawal.document)
     for uid in sorted({*named, noted, *map(study_uid_of, studies)} - {""}):
         stored = [
             report

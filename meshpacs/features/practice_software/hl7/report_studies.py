@@ -28,7 +28,8 @@ from meshpacs.node.patients.person import is_unidentified, patient_in, study_uid
 from meshpacs.node.patients.timeline import has_only_attachments
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import PlacedOrder, name_for
+from meshpacs.node.worklist.placed_orders import PlacedOrder
+from meshpacs.node.worklist.practice_file import name_for
 from meshpacs.query.merge import Match
 from meshpacs.query.order import ACCESSION
 
@@ -66,8 +67,8 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> Certai
         sent=report.numbers,
         orders=await orders_for(node, report),
         chosen=chosen,
-        chosen_earlier=await store.noted_study(choice_name),
-        filed=await store.noted_study(report.document, report.parent, report.added_to),
+        chosen_earlier=await store.repeated.noted_study(choice_name),
+        filed=await store.repeated.noted_study(report.document, report.parent, report.added_to),
         withdraws=report.withdraws,
         needs_study=not report.document if report.withdraws else bool(report.contents),
     )
@@ -77,7 +78,7 @@ async def study_of(node: NodeService, report: SentReport, chosen: str) -> Certai
     match choice:
         case Certain(uid):
             if chosen and clues.has_numbers:
-                await store.note_study(choice_name, uid)
+                await store.repeated.note_study(choice_name, uid)
             return choice
         case Ambiguous(reason):
             raise SeveralStudies(report.place, Code.UNKNOWN_KEY_IDENTIFIER, _explained(reason))
@@ -162,7 +163,9 @@ async def orders_for(node: NodeService, report: SentReport) -> list[PlacedOrder]
     store = node.practice_store
     sent = report.numbers
     orders = [
-        order for number in patient_ids(node, report) for order in await store.orders_of(number)
+        order
+        for number in patient_ids(node, report)
+        for order in await store.orders.of_patients(number)
     ]
     return examinations.related(sent, orders)
 

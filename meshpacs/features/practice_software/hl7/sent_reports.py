@@ -27,7 +27,9 @@ from meshpacs.features.practice_software.hl7.services import Triage
 from meshpacs.features.reports.versions import examination_uid, precedes
 from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.practice_store import EndedReport, OrderNumbers, name_for
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import name_for
+from meshpacs.node.worklist.repeated_messages import EndedReport
 
 SUMMARY_CHARACTERS = 240
 

@@ -7,7 +7,7 @@ from meshpacs.features.practice_software.hl7.department_store import DepartmentS
 from meshpacs.features.practice_software.hl7.services import Triage, order_numbers_in
 from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import OrderNumbers
+from meshpacs.node.worklist.placed_orders import OrderNumbers
 from meshpacs.query.order import ACCESSION
 
 
@@ -31,7 +31,7 @@ async def triage_for(node: NodeService, message: Message) -> Triage:
 async def _is_known(node: NodeService, number: str) -> bool:
     """Whether an order has this number, or a study has it as its accession number."""
     return bool(
-        await node.practice_store.orders_with(OrderNumbers(placer=number))
-        or await node.practice_store.orders_with(OrderNumbers(filler=number))
+        await node.practice_store.orders.with_numbers(OrderNumbers(placer=number))
+        or await node.practice_store.orders.with_numbers(OrderNumbers(filler=number))
         or await own_studies_with(node, ACCESSION, number)
     )

@@ -11,7 +11,7 @@ from enum import Enum, auto
 
 from meshpacs.common.structs import asdict, replace
 from meshpacs.dataset.dates import parse_da
-from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder
+from meshpacs.node.worklist.placed_orders import OrderNumbers, PlacedOrder
 
 IDENTIFIERS = ("accession", "study_uid")
 DESCRIPTIONS = ("service", "side")

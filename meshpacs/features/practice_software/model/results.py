@@ -8,7 +8,8 @@ from meshpacs.common.ids import Micros
 from meshpacs.common.structs import Frozen, field
 from meshpacs.features.reports.views import ReportView
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.practice_store import OrderNumbers, Source
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import Source
 
 
 class Channel(StrEnum):

@@ -10,7 +10,7 @@ from enum import Enum, auto
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.features.practice_software.model.examinations import answered, are_opposite, reported
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder
+from meshpacs.node.worklist.placed_orders import OrderNumbers, PlacedOrder
 from meshpacs.query.same_person import Ids, compare
 
 

@@ -34,7 +34,8 @@ from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
-from meshpacs.node.worklist.practice_store import OrderNumbers, name_for
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import name_for
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.reported_images import NO_IMAGES
 from meshpacs.query.same_person import Ids, Reason, compare
@@ -189,7 +190,8 @@ class Filing(Component):
             issuer = "".join(issuers[-1:]) or node.patients.own_issuer
             return [OrderReference(issuer=issuer if is_foreign else "")], ""
         others = [
-            order.patient for order in await node.practice_store.orders_for("", study.accession)
+            order.patient
+            for order in await node.practice_store.orders.for_study("", study.accession)
         ]
         found = await own_studies_with(node, ACCESSION, study.accession)
         others += (patient_in(match.record) for match in found)
@@ -233,7 +235,7 @@ class Filing(Component):
         former = await former_patients(self._context, study.records[0])
         has_own_id = is_ordered or any(person.number != patient.number for person in former)
         is_from_elsewhere = not has_own_id and await self._is_from_elsewhere(study)
-        ordered = [order.patient for order in await store.orders_of(patient.number)]
+        ordered = [order.patient for order in await store.orders.of_patients(patient.number)]
         stored = (
             set()
             if is_ordered
@@ -287,7 +289,7 @@ class Filing(Component):
         A member's issuer is foreign even without any order, unless the practice software uses it.
         """
         if patient.issuer in self._members_issuers():
-            return await self._node.practice_store.has_order_with_issuer(patient.issuer)
+            return await self._node.practice_store.orders.has_issuer(patient.issuer)
         return not await self._has_foreign_issuer(patient)
 
     def _members_issuers(self) -> set[str]:
@@ -310,7 +312,7 @@ class Filing(Component):
 
     async def _as_ordered(self, patient: StudyPatient) -> list[StudyPatient]:
         """A patient as the orders for this person have them."""
-        orders = await self._node.practice_store.orders_of(patient.number)
+        orders = await self._node.practice_store.orders.of_patients(patient.number)
         return [
             order.patient
             for order in orders
@@ -329,7 +331,7 @@ class Filing(Component):
         """Without any order, the node cannot tell the practice software's issuer from another."""
         if patient.issuer in ("", self._node.patients.own_issuer):
             return False
-        return await self._node.practice_store.has_only_other_issuers(patient.issuer)
+        return await self._node.practice_store.orders.has_only_other_issuers(patient.issuer)
 
     async def under_other_ids(self, study: OwnStudy) -> set[str]:
         """The instances that other clinics have for their own records, as after a CD."""

@@ -26,7 +26,7 @@ from meshpacs.features.practice_software.model.results import (
 )
 from meshpacs.node.core.sqlite_store import SqliteStore
 from meshpacs.node.decisions.node_decisions import SentResults
-from meshpacs.node.worklist.practice_store import PlacedOrder
+from meshpacs.node.worklist.placed_orders import PlacedOrder
 
 SCHEMA = """
 PRAGMA secure_delete = ON;

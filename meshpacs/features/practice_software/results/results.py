@@ -40,7 +40,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import POLL_S
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
-from meshpacs.node.worklist.practice_store import name_for
+from meshpacs.node.worklist.practice_file import name_for
 from meshpacs.query.order import moment_of
 
 Send = Callable[[Result, Begin], Awaitable[bool]]

@@ -122,7 +122,7 @@ class ResultWatcher(Component):
         """Keep the orders that a study answers, including those that its modality has grouped."""
         others = (("", accession) for accession in sorted(await self._filing.grouped(study)))
         for study_uid, accession in (study.uid, study.accession), *others:
-            placed = await self._practice.orders_for(study_uid, accession)
+            placed = await self._practice.orders.for_study(study_uid, accession)
             own = [
                 order
                 for order in placed

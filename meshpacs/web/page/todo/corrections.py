@@ -33,7 +33,7 @@ async def follow_correction(node: WholeNode, study_uid: str) -> None:
 async def _reports_for(node: WholeNode, study_uid: str) -> list[str]:
     """The names of the refused reports for which a study is offered."""
     names = []
-    for message in await node.practice_store.refused():
+    for message in await node.practice_store.refused.waiting():
         offered = await waiting.studies_named(node, message) + await waiting.studies_to_choose(
             node, message
         )

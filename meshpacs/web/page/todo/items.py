@@ -12,7 +12,8 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.dismissals import key_of
 from meshpacs.node.corrections.disputed_studies import Dispute
 from meshpacs.node.rejections.rejections import RejectionView
-from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
+from meshpacs.node.worklist.announced_changes import Proposal
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 from meshpacs.web.page.settings.modalities import count_unapproved
 from meshpacs.web.page.todo.doubtful_patients import (
     Doubt,

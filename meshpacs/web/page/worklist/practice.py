@@ -19,7 +19,8 @@ from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.findings import entry_findings
 from meshpacs.node.patients.person import study_uid_of
-from meshpacs.node.worklist.practice_store import Proposal, RefusedMessage
+from meshpacs.node.worklist.announced_changes import Proposal
+from meshpacs.node.worklist.refused_messages import RefusedMessage
 from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.study_rows import StudyRow, study_row
 from meshpacs.web.page.view_base import Effect, Views, done, get, is_from_todo, post
@@ -143,7 +144,7 @@ class PracticeViews(Views):
         """
         form = await read_form(request)
         names = form.get("confirm") or form.get("retry") or form.get("dismiss", "")
-        form.check(_proposed_changes(await self._node.practice_store.proposals(), names))
+        form.check(_proposed_changes(await self._node.practice_store.changes.proposals(), names))
         if "confirm" in form:
             return _back(request, (await proposals.confirm(self._node, names)).kind)
         if "retry" in form:

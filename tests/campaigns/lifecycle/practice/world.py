@@ -197,7 +197,7 @@ class PracticeWorld(World):
         """Let the node try the refused reports again. Returns the messages that still wait."""
         with on(self.founder.host):
             await EarlyReports(self.founder.service, self.hl7)._retry_all()
-            rows = await self.founder.service.practice_store._rows("SELECT data FROM refused")
+            rows = await self.founder.service.practice_store.file.rows("SELECT data FROM refused")
         return {each for each in self.written if (each.text.encode(),) in rows}
 
     # ------------------------------------------------------------ receiving

@@ -29,7 +29,7 @@ def names(practice):
 
 
 async def refused(practice):
-    return [each.reason for each in await practice.node.service.practice_store.refused()]
+    return [each.reason for each in await practice.node.service.practice_store.refused.waiting()]
 
 
 @pytest.mark.parametrize("stated", [None, "1", "2", "3", "9"])
@@ -97,15 +97,15 @@ async def test_a_request_can_be_retried_when_the_worklist_has_room(practice, mon
     with monkeypatch.context() as patch:
         patch.setattr("meshpacs.dicom.scp.worklist_entries.MAX_SCHEDULED_ENTRIES", 0)
         assert await practice.write(CLEAN) == []
-    await store.retry((await store.refused())[0].name)
-    assert [each.details["file"] for each in await store.orders()] == ["EDV1SONO.GDT"]
+    await store.refused.retry((await store.refused.waiting())[0].name)
+    assert [each.details["file"] for each in await store.orders.standing()] == ["EDV1SONO.GDT"]
 
 
 async def test_patient_data_updates_entries_and_only_proposes_to_correct_studies(practice):
     await practice.write(CLEAN)
     await practice.store("1.2.3")
     (entry,) = await practice.write(gdt_file("6301", f3100="von", f3101="A^B|<b>"))
-    (proposal,) = await practice.node.service.practice_store.proposals()
+    (proposal,) = await practice.node.service.practice_store.changes.proposals()
     assert entry.patient_name == proposal.new.patient_name == "von A B|<b>^Eva"
 
 
@@ -199,7 +199,7 @@ async def test_each_mutated_file_is_applied_or_refused(practice):
         (practice.folder / "SONOEDV1.GDT").write_bytes(data)
         await practice.gdt.worker.catch_up()
         assert names(practice) == [], data
-    assert await store.orders()
+    assert await store.orders.standing()
     assert len({*await refused(practice)}) > 10
 
 

@@ -12,7 +12,7 @@ from meshpacs.features.practice_software.hl7.department_store import (
 from meshpacs.features.practice_software.hl7.departments import decide, departments
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.features.practice_software.proposals import confirm
-from meshpacs.node.worklist.practice_store import KEPT_S
+from meshpacs.node.worklist.practice_file import KEPT_S
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.web.page.sample_patients import browser
 
@@ -133,7 +133,7 @@ async def test_kept_orders_expire_and_decisions_do_not(clinic, monkeypatch):
     await decide(clinic.node, "ENDO", "other", sender="PVS")
     await clinic.accept(order(obr=ENDO), order("NW", "L", obr={24: "H"}))
     later_s = clinic.store.now_s() + KEPT_S
-    monkeypatch.setattr(type(clinic.store), "now_s", lambda _: later_s)
+    monkeypatch.setattr(type(clinic.store.file), "now_s", lambda _: later_s)
     await clinic.store.worker.catch_up()
     assert await counts(clinic) == {"ENDO": (1, 0, 0)}
 
@@ -152,7 +152,7 @@ async def test_a_kept_order_follows_the_merge_of_its_patient(clinic, is_erased, 
     await clinic.add_study()
     merge = message("ADT^A40", ANNA.replace("4711", "4712"), "MRG|4711^^^PRAXIS")
     await clinic.accept(order(obr=ENDO), merge)
-    (proposal,) = await clinic.store.proposals()
+    (proposal,) = await clinic.store.changes.proposals()
     await confirm(clinic.node, proposal.name)
     if is_erased:
         await clinic.node.erasures.erase("1.1", "requested", confirmed=True)

@@ -135,7 +135,7 @@ async def test_a_former_id_that_the_patient_never_had_changes_nothing(clinic):
     await clinic.add_study("1.1", "E9", {"PatientName": "Fremd^Otto"})
     await clinic.accept(order("NW", "P2", pid=TWO_IDS))
     assert {each.patient_id for each in clinic.entries()} == {"4711"}
-    assert (clinic.node.patients.links.all(), await clinic.store.proposals()) == ((), [])
+    assert (clinic.node.patients.links.all(), await clinic.store.changes.proposals()) == ((), [])
 
 
 @pytest.mark.parametrize("obstacle", ["twin", "limit"])
@@ -147,7 +147,7 @@ async def test_staff_decide_where_a_link_is_unsafe_or_impossible(clinic, monkeyp
         monkeypatch.setattr(former_ids, "MAX_LINKS", 0)
     await clinic.accept(order(pid=TWO_IDS))
     assert clinic.node.patients.links.all() == ()
-    (own,) = (e for e in await clinic.store.proposals() if "Anna" in e.old.patient_name)
+    (own,) = (e for e in await clinic.store.changes.proposals() if "Anna" in e.old.patient_name)
     await confirm(clinic.node, own.name)
     await clinic.add_study("1.2")
     await assert_one_patient(clinic)
@@ -164,13 +164,13 @@ async def test_a_message_overrules_no_decision_of_staff(clinic, decision):
     else:
         await clinic.node.match_decisions.decide("1.1", "1.2", "staff", same=False)
     await clinic.accept(order("NW", "P2", pid=TWO_IDS))
-    assert (patients.links.all(), await clinic.store.proposals()) == ((), [])
+    assert (patients.links.all(), await clinic.store.changes.proposals()) == ((), [])
 
 
 async def test_an_invalid_birth_date_is_not_proposed(clinic):
     await clinic.add_study("1.1", "E9")
     await clinic.accept(message("ADT^A02", TWO_IDS.replace("19700101", "19701301")))
-    assert await clinic.store.proposals() == []
+    assert await clinic.store.changes.proposals() == []
 
 
 async def test_an_early_report_is_filed_when_images_with_the_former_id_arrive(clinic):
@@ -183,7 +183,7 @@ async def test_an_early_report_is_filed_when_images_with_the_former_id_arrive(cl
 
 async def test_the_other_side_does_not_overwrite_an_order_of_0_4_0(clinic):
     await clinic.accept(order(obr={4: "K1^Knee left"}))
-    (placed,) = await clinic.store.orders()
-    await clinic.store.save_order(replace(placed, numbers=replace(placed.numbers, side="")))
+    (placed,) = await clinic.store.orders.standing()
+    await clinic.store.orders.save(replace(placed, numbers=replace(placed.numbers, side="")))
     await clinic.accept(order(obr={4: "K1^Knee right"}))
     assert [each.description for each in clinic.entries()] == ["Knee left", "Knee right"]

@@ -30,6 +30,6 @@ async def test_an_unlink_names_the_patient_of_each_study_and_the_entries(clinic,
 
 
 async def test_a_dismissal_names_the_entries(clinic, staff):
-    (proposal,) = await clinic.store.proposals()
+    (proposal,) = await clinic.store.changes.proposals()
     page = (await staff.post("/practice", {"dismiss": proposal.name})).body.decode()
     assert "entries keep the surviving patient: A1." in page

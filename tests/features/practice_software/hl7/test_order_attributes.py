@@ -162,4 +162,4 @@ async def test_a_step_with_two_protocols_is_one_entry(clinic):
 async def test_a_cancellation_that_overtakes_its_order_applies_when_that_arrives(clinic):
     assert await clinic.send(order("CA", at="20260101120001")) == "AE ORC-2"
     await clinic.accept(order(at="20260101120000"))
-    assert (clinic.entries(), await clinic.store.refused()) == ([], [])
+    assert (clinic.entries(), await clinic.store.refused.waiting()) == ([], [])

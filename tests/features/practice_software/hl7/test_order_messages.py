@@ -35,7 +35,7 @@ async def test_an_order_is_placed_changed_and_cancelled(clinic):
         "Weber^Jan^^Dr.", "PRAXIS",
     )  # fmt: skip
     assert clinic.entries() == [entry]
-    (placed,) = await clinic.store.orders()
+    (placed,) = await clinic.store.orders.standing()
     await clinic.accept(order("XO", obr={4: "^Hip", 24: "", 27: ""}), order("SC"))
     assert clinic.entries() == [replace(entry, description="Hip")]
     assert read_entries(clinic.local.home)[0].scheduled.order.study_uid == placed.study_uid

@@ -21,7 +21,10 @@ async def test_a_new_name_reaches_the_studies_of_that_person_when_confirmed(clin
     await clinic.send(order("<i>", pid=MARRIED))
     assert clinic.entries()[0].patient_name == "<i>von|Neu^Anna"
     assert (await patient(clinic)).patient_name == "Muster^Anna"
-    (proposal,), (refused,) = await clinic.store.proposals(), await clinic.store.refused()
+    (proposal,), (refused,) = (
+        await clinic.store.changes.proposals(),
+        await clinic.store.refused.waiting(),
+    )
     staff = await browser(clinic.node, tmp_path)
     assert b"2 messages of the practice software" in (await staff.get("/scheduled")).body
     page = (await staff.get("/todo")).body.decode()
@@ -37,7 +40,7 @@ async def test_nothing_is_proposed_for_another_person_or_a_change_that_was_taken
     await clinic.add_study()
     await clinic.add_study("1.2", person=BELA)
     await clinic.accept(message("ADT^A08", MARRIED), message("ADT^A08", ANNA.upper()))
-    assert await clinic.store.proposals() == []
+    assert await clinic.store.changes.proposals() == []
 
 
 async def test_an_empty_field_stays_and_a_null_deletes(clinic):
@@ -55,7 +58,7 @@ async def test_a_new_id_corrects_and_a_merge_also_links(clinic, event, links):
     await clinic.accept(order(), message(f"ADT^{event}", new, "MRG|4711^^^PRAXIS"))
     assert clinic.entries()[0].patient_id == "9"
     assert (await clinic.node.patients.match("1.1", "1.2")).relation == "possible"
-    await confirm(clinic.node, (await clinic.store.proposals())[0].name)
+    await confirm(clinic.node, (await clinic.store.changes.proposals())[0].name)
     assert (await clinic.node.patients.match("1.1", "1.2")).relation == "same"
     assert (await patient(clinic)).number == "9"
     assert len(clinic.node.patients.links.all()) == links
@@ -67,7 +70,7 @@ async def test_the_id_of_another_person_cannot_be_confirmed(clinic):
     await clinic.add_study("1.2", "9", BELA)
     await clinic.accept(message("ADT^A47", ANNA.replace("4711", "9"), "MRG|4711^^^PRAXIS"))
     with pytest.raises(LocalFault, match="belongs to"):
-        await confirm(clinic.node, (await clinic.store.proposals())[0].name)
+        await confirm(clinic.node, (await clinic.store.changes.proposals())[0].name)
 
 
 @pytest.mark.parametrize("pid", [ANNA.replace("4711", "9"), "PID|||9^^^PRAXIS"])
@@ -112,7 +115,7 @@ async def test_a_cancellation_waits_for_an_order_under_the_former_id(clinic):
     await clinic.accept(message("ADT^A40", new, "MRG|4711^^^PRAXIS"))
     assert await clinic.send(order("CA", pid=new, at="20260101120002")) == "AE ORC-2"
     await clinic.accept(order(at="20260101120001"))
-    assert (clinic.entries(), await clinic.store.refused()) == ([], [])
+    assert (clinic.entries(), await clinic.store.refused.waiting()) == ([], [])
 
 
 async def test_an_earlier_update_undoes_neither_a_later_one_nor_a_later_order(clinic):
@@ -131,7 +134,7 @@ async def test_the_last_of_two_merges_names_the_survivor(clinic, is_confirmed, s
     await clinic.add_study()
     for old, new, confirms in ("4711", "9", is_confirmed), ("9", survivor, True):
         await clinic.accept(message("ADT^A40", ANNA.replace("4711", new), f"MRG|{old}^^^PRAXIS"))
-        for each in await clinic.store.proposals() if confirms else ():
+        for each in await clinic.store.changes.proposals() if confirms else ():
             await confirm(clinic.node, each.name)
     assert clinic.node.decisions.known_as(await patient(clinic))[0].number == survivor
 
@@ -140,4 +143,4 @@ async def test_a_merge_of_two_people_that_is_taken_back_leaves_no_proposal(clini
     await clinic.add_study()
     await clinic.accept(message("ADT^A40", "PID|||9^^^PRAXIS||Other^Otto||19770707", "MRG|4711"))
     await clinic.accept(message("ADT^A40", ANNA, "MRG|9"))
-    assert await clinic.store.proposals() == []
+    assert await clinic.store.changes.proposals() == []

@@ -16,8 +16,8 @@ from meshpacs.features.practice_software import proposals, waiting
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.study_search import find_text
+from meshpacs.node.worklist.announced_changes import STRANGER_S
 from meshpacs.node.worklist.entry_files import entry_files
-from meshpacs.node.worklist.practice_store import STRANGER_S
 from meshpacs.operation.health.views import PeerState
 from meshpacs.query.query import Query
 from meshpacs.query.typed_search import read_search
@@ -42,8 +42,8 @@ def change(event="A40", pid=IRMA, former="4711"):
 
 
 async def confirm(clinic):
-    await until(clinic.store.proposals)
-    (proposal,) = await clinic.store.proposals()
+    await until(clinic.store.changes.proposals)
+    (proposal,) = await clinic.store.changes.proposals()
     await proposals.confirm(clinic.node, proposal.name)
 
 
@@ -56,7 +56,7 @@ async def changed(clinic, event="A40"):
 
 async def derived(clinic):
     await proposals.refresh(clinic.node, ["4711", "9"])
-    return await clinic.store.proposals()
+    return await clinic.store.changes.proposals()
 
 
 async def restarted(clinic, meanwhile):
@@ -79,7 +79,7 @@ async def test_a_study_that_arrives_after_a_change_gets_a_proposal(clinic, event
 async def test_a_study_that_only_differs_from_its_order_gets_none(clinic):
     await clinic.accept(order(), message("ADT^A04", ANNA), change("A08", former="5"))
     await clinic.add_study(person={"PatientName": "Muster^A", "PatientBirthDate": "19700101"})
-    assert (await derived(clinic), await clinic.store.announced_ids()) == ([], set())
+    assert (await derived(clinic), await clinic.store.changes.announced_ids()) == ([], set())
 
 
 @pytest.mark.parametrize("event", ["A08", "A40"])
@@ -96,7 +96,7 @@ async def test_an_ended_proposal_does_not_come_back(clinic, event, end):
         await correct("1.1", "", None, confirmed=True)
     else:
         await correct("1.1", "", {PATIENT_NAME: "Muster^Anna^Maria"}, confirmed=True)
-    assert await clinic.store.proposals() == await derived(clinic) == []
+    assert await clinic.store.changes.proposals() == await derived(clinic) == []
     assert clinic.node.patient_links.all() == ()
 
 
@@ -196,7 +196,7 @@ async def test_a_merge_that_contradicts_an_earlier_one_waits_for_staff(clinic, i
         await clinic.node.linked_patients.unlink(FORMER, "Eva")
     else:
         await waiting.dismiss(clinic.node, [(await derived(clinic))[0].name])
-    await waiting.retry(clinic.node, [(await clinic.store.refused())[0].name])
+    await waiting.retry(clinic.node, [(await clinic.store.refused.waiting())[0].name])
     await confirm(clinic)
     assert (await patient(clinic)).number == "10"
 
@@ -238,7 +238,7 @@ async def test_a_dismissed_merge_gives_the_entry_another_study(clinic):
     await clinic.add_study()
     await clinic.accept(change())
     await waiting.dismiss(clinic.node, [(await derived(clinic))[0].name])
-    (entry,), (placed,) = entry_files(clinic.local.home), await clinic.store.orders()
+    (entry,), (placed,) = entry_files(clinic.local.home), await clinic.store.orders.standing()
     assert entry.study_uid == placed.study_uid != "1.1"
 
 
@@ -253,9 +253,9 @@ async def test_a_merge_of_strangers_is_soon_forgotten_unless_a_study_arrives(cli
     await clinic.add_study()
     assert await derived(clinic)
     later_s = clinic.store.now_s() + STRANGER_S + 1
-    clinic.store.now_s = lambda: later_s
+    clinic.store.file.now_s = lambda: later_s
     await clinic.store.worker.catch_up()
-    assert await clinic.store.announced_ids() == {"4711"}
+    assert await clinic.store.changes.announced_ids() == {"4711"}
 
 
 async def test_a_held_study_is_merged_while_a_clinic_is_off_and_old_links_open_it(clinic, tmp_path):
@@ -322,7 +322,7 @@ async def test_a_refused_order_follows_a_later_change(clinic, event, number):
     assert await clinic.send(order(obr={24: ""})) == "AE OBR-24"
     await clinic.accept(change(event))
     await clinic.node.change_settings({"hl7.modality": "US"})
-    await waiting.retry(clinic.node, [(await clinic.store.refused())[0].name])
+    await waiting.retry(clinic.node, [(await clinic.store.refused.waiting())[0].name])
     assert [(e.patient_id, e.patient_name) for e in clinic.entries()] == [(number, "Quastel^Irma")]
 
 

@@ -9,7 +9,7 @@ from structlog.testing import capture_logs
 from meshpacs.common import limits
 from meshpacs.common.disk import DiskFull
 from meshpacs.features.practice_software import proposals, waiting
-from meshpacs.node.worklist.practice_store import KEPT_S
+from meshpacs.node.worklist.practice_file import KEPT_S
 from tests.costs import sampled
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result
 from tests.features.practice_software.hl7.test_order_attributes import whole_order
@@ -47,7 +47,7 @@ async def test_a_refusal_names_its_field_and_waits_once_without_a_patient_in_the
         for _ in range(2):
             assert [await clinic.send(each) for each in cases] == [*cases.values()]
     assert clinic.entries() == []
-    assert len(await clinic.store.refused()) == len(cases)
+    assert len(await clinic.store.refused.waiting()) == len(cases)
     assert "Muster" not in str(lines)
 
 
@@ -79,22 +79,24 @@ async def test_a_sender_may_use_one_control_id_for_all_messages(clinic):
         assert [each.description for each in clinic.entries()] == [text]
 
 
-@pytest.mark.parametrize("step", ["save_order", "note_handled"])
-async def test_an_interrupted_order_is_completed_by_its_repetition(clinic, monkeypatch, step):
+@pytest.mark.parametrize(("part", "step"), [("orders", "save"), ("repeated", "note_handled")])
+async def test_an_interrupted_order_is_completed_by_its_repetition(clinic, monkeypatch, part, step):
     async def fail(*_):
         raise DiskFull("The disk is full.")
 
     sent = order()
     with monkeypatch.context() as patch:
-        patch.setattr(type(clinic.store), step, fail)
+        patch.setattr(getattr(clinic.store, part), step, fail)
         assert await clinic.send(sent) == "AR MSH"
     (entry,) = clinic.entries()
     await clinic.accept(sent)
-    assert (clinic.entries(), await clinic.store.refused()) == ([entry], [])
+    assert (clinic.entries(), await clinic.store.refused.waiting()) == ([entry], [])
 
 
 async def retry_all(clinic):
-    return await waiting.retry(clinic.node, [each.name for each in await clinic.store.refused()])
+    return await waiting.retry(
+        clinic.node, [each.name for each in await clinic.store.refused.waiting()]
+    )
 
 
 async def test_a_retry_keeps_the_order_of_messages_and_undoes_no_later_one(clinic):
@@ -137,7 +139,7 @@ async def test_waiting_messages_are_limited_and_never_expire(clinic, monkeypatch
     assert {await clinic.send(order("ZZ")) for _ in range(3)} == {"AE ORC-1"}
     assert await clinic.store.count_waiting() == 2
     later_s = clinic.store.now_s() + KEPT_S
-    monkeypatch.setattr(type(clinic.store), "now_s", lambda _: later_s)
+    monkeypatch.setattr(type(clinic.store.file), "now_s", lambda _: later_s)
     await clinic.store.worker.catch_up()
     assert await clinic.store.count_waiting() == 2
 
@@ -145,15 +147,15 @@ async def test_waiting_messages_are_limited_and_never_expire(clinic, monkeypatch
 async def test_a_proposal_outlasts_the_time_for_which_changes_are_remembered(clinic, monkeypatch):
     await clinic.add_study()
     await clinic.accept(message("ADT^A08", ANNA.replace("Anna", "Anne")))
-    (proposal,) = await clinic.store.proposals()
+    (proposal,) = await clinic.store.changes.proposals()
     later_s = clinic.store.now_s() + 2 * KEPT_S
-    monkeypatch.setattr(type(clinic.store), "now_s", lambda _: later_s)
+    monkeypatch.setattr(type(clinic.store.file), "now_s", lambda _: later_s)
     await clinic.store.worker.catch_up()
     await proposals.refresh(clinic.node, [proposal.old.number])
-    assert await clinic.store.proposals() == [proposal]
+    assert await clinic.store.changes.proposals() == [proposal]
     await proposals.dismiss(clinic.node, proposal)
     await clinic.store.worker.catch_up()
-    assert not await clinic.store.announced_ids()
+    assert not await clinic.store.changes.announced_ids()
 
 
 async def test_an_erasure_leaves_no_byte_of_the_patient_in_the_store(clinic):

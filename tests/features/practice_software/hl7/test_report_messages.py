@@ -21,7 +21,7 @@ async def test_a_report_under_a_former_id_is_filed_but_a_twins_waits(clinic, eve
     await clinic.add_study()
     present = ANNA.replace("4711", "4712").replace("Muster", name)
     await clinic.accept(message(f"ADT^{event}", present, "MRG|4711^^^PRAXIS"))
-    (proposal,) = await clinic.store.proposals()
+    (proposal,) = await clinic.store.changes.proposals()
     await confirm(clinic.node, proposal.name)
     for pid in ANNA, present:
         assert await clinic.send(result(pid=pid.replace("Anna", "Berta"))) == "AE PID-3"
@@ -137,7 +137,7 @@ async def test_messages_apply_to_no_study_of_another_clinic_and_to_no_erased_one
     await clinic.node.erasures.erase("1.2", "requested", confirmed=True)
     assert await clinic.send(result()) == "AE OBR-18"
     await clinic.accept(message("ADT^A08", ANNA.replace("Muster", "Neu")))
-    assert await clinic.store.proposals() == []
+    assert await clinic.store.changes.proposals() == []
 
 
 async def test_a_pdf_may_be_spread_over_several_observations(clinic):

@@ -8,7 +8,7 @@ from meshpacs.common import limits
 from meshpacs.features.practice_software import waiting
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.features.practice_software.proposals import confirm
-from meshpacs.node.worklist.practice_store import Source
+from meshpacs.node.worklist.practice_file import Source
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.features.practice_software.results.practice import image
 from tests.node.rejections.sent_files import send
@@ -62,7 +62,7 @@ async def test_a_withdrawn_report_is_gone_from_the_printout_and_dicomweb(clinic,
 async def test_a_withdrawal_ends_the_wait_of_its_report(clinic):
     assert await clinic.send(version("F", 1)) == "AE OBR-18"
     await clinic.accept(version("W", 2))
-    assert await clinic.store.refused() == []
+    assert await clinic.store.refused.waiting() == []
 
 
 async def test_a_withdrawal_is_not_accepted_while_its_report_stays(clinic):
@@ -71,7 +71,7 @@ async def test_a_withdrawal_is_not_accepted_while_its_report_stays(clinic):
     await clinic.accept(version("F", 1), message("ADT^A40", merged, "MRG|4711^^^PRAXIS"))
     assert await clinic.send(version("W", 2, pid=merged)) == "AE OBR-18"
     assert await clinic.send(version("W", 2, obr={2: "other"})) == "AE OBR-18"
-    await waiting.retry(clinic.node, [(await clinic.store.refused())[1].name], "1.1")
+    await waiting.retry(clinic.node, [(await clinic.store.refused.waiting())[1].name], "1.1")
     assert await valid(clinic) == []
 
 
@@ -116,25 +116,25 @@ async def test_a_report_that_fits_two_examinations_waits_until_staff_choose(clin
     await clinic.accept(version("F", 1, obr={19: "R1"}))
     await clinic.add_study("1.2")
     assert (
-        await waiting.retry(clinic.node, [e.name for e in await clinic.store.refused()])
+        await waiting.retry(clinic.node, [e.name for e in await clinic.store.refused.waiting()])
     ).applied == 1
-    staff, (refused,) = await browser(clinic.node, tmp_path), await clinic.store.refused()
+    staff, (refused,) = await browser(clinic.node, tmp_path), await clinic.store.refused.waiting()
     choice = (await staff.get("/practice")).body.decode().split('name="study" value="1.2"')[1]
     assert "Muster, Anna · 1970-01-01" in choice.partition("</label>")[0]
     await clinic.add_study("1.3", "8", accession="A3")
     assert (await waiting.retry(clinic.node, [refused.name], "1.3")).applied == 0
     await staff.post("/practice", {"retry": refused.name, "study": "1.2"})
-    assert (await valid(clinic), await clinic.store.refused()) == (["F1"], [])
+    assert (await valid(clinic), await clinic.store.refused.waiting()) == (["F1"], [])
 
 
 async def test_staff_correct_the_mistyped_id_of_a_reports_study_under_to_do(clinic, tmp_path):
     await clinic.add_study("1.1", "8")
     assert await clinic.send(version("F", 1)) != "AA"
-    staff, (refused,) = await browser(clinic.node, tmp_path), await clinic.store.refused()
+    staff, (refused,) = await browser(clinic.node, tmp_path), await clinic.store.refused.waiting()
     path = "/patients/1.1/correct?todo"
     assert path in (await staff.get("/todo")).body.decode()
     await staff.post(path, {"number": refused.patients[0].number, "confirmed": "yes"})
-    assert (await valid(clinic), await clinic.store.refused()) == (["F1"], [])
+    assert (await valid(clinic), await clinic.store.refused.waiting()) == (["F1"], [])
 
 
 async def test_a_study_with_a_mistyped_birth_date_is_offered_only_for_correction(clinic, tmp_path):
@@ -149,7 +149,7 @@ async def test_a_study_with_a_mistyped_birth_date_is_offered_only_for_correction
 
 async def choose(clinic, report, study_uid):
     assert await clinic.send(report) != "AA"
-    (refused,) = await clinic.store.refused()
+    (refused,) = await clinic.store.refused.waiting()
     assert (await waiting.retry(clinic.node, [refused.name], study_uid)).applied == 1
 
 
@@ -183,7 +183,7 @@ async def test_a_report_goes_on_waiting_if_the_last_study_was_not_its_patients(
     await clinic.add_study(accession="other")
     assert await clinic.send(result()) == "AE OBR-18"
     await clinic.node.erasures.erase("1.1", reason, confirmed=True)
-    assert len(await clinic.store.refused()) == left
+    assert len(await clinic.store.refused.waiting()) == left
 
 
 @pytest.mark.parametrize("has_images", [False, True])
@@ -199,7 +199,7 @@ async def test_the_withdrawal_of_one_knees_report_leaves_the_others(clinic, tmp_
         await clinic.add_study(uid)
     page = (await (await browser(clinic.node, tmp_path)).get("/practice")).body.decode()
     assert "<b>Withdrawn</b> <bdi>A1 · &lt;b&gt;Tear" in page
-    left, right, withdrawal = await clinic.store.refused()
+    left, right, withdrawal = await clinic.store.refused.waiting()
     for each, uid in (withdrawal, "1.1"), (right, "1.2"), (left, "1.1"):
         assert (await waiting.retry(clinic.node, [each.name], uid)).applied == 1
     assert (await valid(clinic), await valid(clinic, "1.2")) == ([], ["Normal"])
@@ -217,7 +217,10 @@ async def test_a_message_waits_while_the_document_that_it_ends_is_in_another_stu
     )
     pid, txa = ANNA.replace("4711", number), segment("TXA", txa | {15: "A2"})
     assert await clinic.send(message(f"MDM^{event}", pid, txa, "OBX|1|TX|||b")) == "AE TXA-14"
-    (refused,), (old,) = await clinic.store.refused(), await clinic.node.reports.stored("1.1")
+    (refused,), (old,) = (
+        await clinic.store.refused.waiting(),
+        await clinic.node.reports.stored("1.1"),
+    )
     assert (await waiting.retry(clinic.node, [refused.name], "1.2")).applied == 0
     await clinic.node.erasures.erase("1.1", "faulty", series=[old.series_uid], confirmed=True)
     assert (await waiting.retry(clinic.node, [refused.name])).applied == 1
@@ -250,14 +253,14 @@ async def test_a_waiting_report_follows_its_patients_new_id(clinic):
     await EarlyReports(clinic.node, clinic.receiver)._retry_for({"1.1": (0, 0)})
     assert await valid(clinic) == ["No fracture."]
     await clinic.node.erasures.erase("1.1", "requested", confirmed=True)
-    assert await clinic.store.later_ids(Source("hl7", "PVS", "PRAXIS"), "4711") == []
+    assert await clinic.store.changes.later_ids(Source("hl7", "PVS", "PRAXIS"), "4711") == []
 
 
 async def test_a_confirmed_merge_ends_the_wait_of_a_report(clinic):
     await clinic.add_study()
     await clinic.accept(message("ADT^A40", merged := ANNA.replace("4711", "9"), "MRG|4711"))
     assert await clinic.send(result(pid=merged)) == "AE PID-3"
-    await confirm(clinic.node, (await clinic.store.proposals())[0].name)
+    await confirm(clinic.node, (await clinic.store.changes.proposals())[0].name)
     assert (await valid(clinic), await clinic.store.count_waiting()) == (["No fracture."], 0)
 
 

@@ -5,7 +5,7 @@ import pytest
 from meshpacs.features.practice_software.hl7.codec import parse
 from meshpacs.features.practice_software.hl7.sent_reports import read_reports
 from meshpacs.features.practice_software.hl7.services import Triage
-from meshpacs.node.worklist.practice_store import name_for
+from meshpacs.node.worklist.practice_file import name_for
 from tests.features.practice_software.hl7.messages import ANNA, message, segment
 
 

@@ -1,7 +1,8 @@
 """Orders for the tables of the model's tests."""
 
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.practice_store import OrderNumbers, PlacedOrder, Source
+from meshpacs.node.worklist.placed_orders import OrderNumbers, PlacedOrder
+from meshpacs.node.worklist.practice_file import Source
 
 ANNA = StudyPatient("4711", "", "Muster^Anna", "19700101")
 

@@ -4,7 +4,7 @@ import pytest
 
 from meshpacs.features.practice_software.model import examinations
 from meshpacs.features.practice_software.model.examinations import Intent
-from meshpacs.node.worklist.practice_store import OrderNumbers
+from meshpacs.node.worklist.placed_orders import OrderNumbers
 from tests.features.practice_software.model.placed import LEFT, RIGHT, placed
 
 BOTH, MADE_UP, CANCELLED = (

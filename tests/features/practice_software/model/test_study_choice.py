@@ -14,7 +14,7 @@ from meshpacs.features.practice_software.model.study_choice import (
     choose_study,
     may_file,
 )
-from meshpacs.node.worklist.practice_store import OrderNumbers
+from meshpacs.node.worklist.placed_orders import OrderNumbers
 from tests.features.practice_software.model.placed import ANNA, LEFT, RIGHT, placed
 
 

@@ -12,7 +12,8 @@ from meshpacs.features.practice_software.hl7.codec import parse
 from meshpacs.features.practice_software.hl7.mllp import FrameReader, framed
 from meshpacs.features.practice_software.orders import Mention, Order, place_order
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.worklist.practice_store import OrderNumbers, Source
+from meshpacs.node.worklist.placed_orders import OrderNumbers
+from meshpacs.node.worklist.practice_file import Source
 from tests.node.rejections.sent_files import CT, send
 from tests.node.rejections.test_rejections import item
 from tests.node.whole_nodes import local_mesh

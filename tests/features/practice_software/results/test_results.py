@@ -151,8 +151,8 @@ async def test_work_for_staff_degrades_health_only_after_three_days(practice, mo
 
     practice.answer = lambda _: "AE"
     await practice.examine(ONE)
-    (order,) = await node.practice_store.orders_of("7")
-    await node.practice_store.refuse(order.source, "ORM", b"?", LocalFault("No modality."))
+    (order,) = await node.practice_store.orders.of_patients("7")
+    await node.practice_store.refused.refuse(order.source, "ORM", b"?", LocalFault("No modality."))
     assert await levels() == [Health.FINE] * 2
     later_us = node.context.clock.wall() + STAFF_GRACE_US + 1
     monkeypatch.setattr(node.context.clock, "_wall", lambda: later_us)

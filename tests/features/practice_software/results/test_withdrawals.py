@@ -21,7 +21,7 @@ from meshpacs.node.corrections.patient_corrections import StudyPart, typed_value
 from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, plan_findings
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
-from meshpacs.node.worklist.practice_store import Source
+from meshpacs.node.worklist.practice_file import Source
 from tests.dicom.scp.dates import today
 from tests.dicom.scp.test_mpps import begun, ended, modality
 from tests.features.practice_software.hl7.messages import message
@@ -79,7 +79,7 @@ async def test_a_result_waits_for_the_decision_about_a_merge(practice, is_confir
     await update_worklist(node, change)
     await node.reports.sign(ONE, "Tumour.", signer="Dr. A")
     assert (await practice.settle(), practice.messages) == (["refused"], [])
-    (proposal,) = await node.practice_store.proposals()
+    (proposal,) = await node.practice_store.changes.proposals()
     await (confirm(node, proposal.name) if is_confirmed else dismiss(node, proposal))
     assert (await practice.settle(), sent(practice, "PID", 3)) == ([], [chart])
 
@@ -87,7 +87,7 @@ async def test_a_result_waits_for_the_decision_about_a_merge(practice, is_confir
 @pytest.mark.parametrize("name", ["Meier, Anna", None])
 async def test_a_correction_withdraws_and_only_staff_send_to_the_new_patient(practice, name):
     await report(practice, AccessionNumber="A1")
-    (order,) = await practice.node.service.practice_store.orders()
+    (order,) = await practice.node.service.practice_store.orders.standing()
     assert RESULTS_WITHDRAWN in correction_findings(await correct(practice, ONE, name))
     await practice.settle()
     assert (await practice.settle(), charted(practice)) == (
@@ -109,7 +109,7 @@ async def test_a_new_name_and_an_announced_id_withdraw_nothing(practice):
     change = PatientChange(Source("hl7", "RIS"), old, {"patient_id": "9"}, is_merge=False)
     await propose(service, change)
     await update_worklist(service, change)
-    await confirm(service, (await service.practice_store.proposals())[0].name)
+    await confirm(service, (await service.practice_store.changes.proposals())[0].name)
     await correct(practice, ONE, "Neu, Eva", None)
     assert (await practice.settle(), practice.messages) == ([], [])
     await service.erasures.erase(ONE, "wrong-patient", confirmed=True)
@@ -155,7 +155,9 @@ async def test_an_id_that_only_another_persons_order_or_entry_has_is_in_use(
     await practice.write(gdt_file())
     (entry,), service = entry_files(practice.node.home), practice.node.service
     if has_entry:
-        monkeypatch.setattr(service.practice_store, "orders_of", AsyncMock(return_value=[]))
+        monkeypatch.setattr(
+            service.practice_store.orders, "of_patients", AsyncMock(return_value=[])
+        )
     else:
         entry.file.unlink()
     ordered = entry.patient
@@ -319,7 +321,10 @@ async def test_a_wrong_worklist_entry_gets_a_new_study_and_no_result(practice, s
     await practice.settle()
     assert {*await practice.settle()} == {"refused"}
     assert sent(practice, "OBX", 11) == ["W"] * signs_first
-    (order,), (entry,) = await service.practice_store.orders(), entry_files(practice.node.home)
+    (order,), (entry,) = (
+        await service.practice_store.orders.standing(),
+        entry_files(practice.node.home),
+    )
     assert order.study_uid == entry.study_uid == (await practice.order(ONE)).study_uid != ONE
     obr = f"OBR|1|P{ONE}{'|' * 23}F"
     text = message("ORU^R01", "PID|||7||Müller^Eva", obr, "OBX|1|TX|||Text", f"ZDS|{ONE}")
@@ -347,7 +352,7 @@ async def test_a_merge_that_is_taken_back_withdraws_from_the_surviving_chart(pra
         service, change := PatientChange(Source("hl7", "RIS"), old, values, is_merge=True)
     )
     await update_worklist(service, change)
-    await confirm(service, (await service.practice_store.proposals())[0].name)
+    await confirm(service, (await service.practice_store.changes.proposals())[0].name)
     await service.reports.sign(ONE, "Benign.", signer="Dr. A")
     assert (await practice.settle(), sent(practice, "PID", 3)) == ([], ["9"])
     if way == "unlink":
