@@ -32,10 +32,10 @@ from meshpacs.mesh.transport.relay_quotas import RelayLimits, RelayQuotas
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import StoredIdentity
 from meshpacs.node.core.listed_clinics import ListedClinics
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.own_addresses import advertised, on_this_host
+from meshpacs.node.core.stored_identity import StoredIdentity
 from meshpacs.node.membership.membership import Membership
 from meshpacs.typed.speed_limits import read_limits, speed_at
 

@@ -17,8 +17,8 @@ from meshpacs.mesh.protocol.settings import Settings
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
 from meshpacs.node.core.sqlite_store import SqliteStore
+from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.node.gate_parts import Stores
 from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.network import Network

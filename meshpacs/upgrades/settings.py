@@ -13,7 +13,7 @@ from meshpacs.node.core.config_change import change_settings, remove_setting
 from meshpacs.node.core.config_file import RETIRED_KEYS, load_config
 from meshpacs.node.core.holder_choice import possible_holders
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.upgrades.databases import select, tables
 
 RETIRED_COMMENTS = {

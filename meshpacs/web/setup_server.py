@@ -11,7 +11,7 @@ from meshpacs.common.addresses import parse_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config import DICOM_LISTEN, HTTP_LISTEN, MESH_LISTEN, WEB_LISTEN
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import prepared_settings
+from meshpacs.node.core.new_settings import prepared_settings
 from meshpacs.web.listeners import THIS_HOST
 from meshpacs.web.page.setup.clinic_form import prepared_addresses
 from meshpacs.web.page.setup.setup import KEY_S, Setup

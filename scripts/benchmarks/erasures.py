@@ -27,7 +27,7 @@ from meshpacs.mesh.signed_notes.study_notes import (
     write_note,
 )
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from testbed.images import Study
 from testbed.nodes import NodeProcess, mesh
 

@@ -19,7 +19,7 @@ from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.mesh.replication.lease_table import LEASE_S
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_identity, read_stored_identity
+from meshpacs.node.core.stored_identity import read_identity, read_stored_identity
 from meshpacs.node.replication.archive_watcher import POSITION
 from meshpacs.node.replication.copy_store import CopyStore
 from meshpacs.node.restrictions.table import (

@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 from benchmarks.measurement import BenchmarkContext, Figure, Stopwatch, Unmeasurable, ratio, under
 from benchmarks.query import use_archives
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.query.order import COLUMNS
 from meshpacs.web.page.studies.study_filters import PAGE_ROWS
 from meshpacs.web.users import UserRole, add_user, change_user

@@ -34,7 +34,7 @@ from meshpacs.mesh.replication import lease_schema, lease_totals
 from meshpacs.mesh.replication.lease_table import LEASE_S, LeaseTable
 from meshpacs.mesh.replication.presence import WEEK, hour_of_week
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.node.replication import archive_watcher, copy_store
 from meshpacs.operation.backup.backup import note_made
 from testbed.images import CT, EXPLICIT, FAMILIES, Study, data_set, small_image

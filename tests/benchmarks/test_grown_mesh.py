@@ -9,7 +9,7 @@ from benchmarks.measurement import BenchmarkContext, Figure, at_least, under
 from benchmarks.practice import AS_IF_ALONE, FAILURES, Practice, running_practice
 from meshpacs.mesh.replication.presence import WEEK, unpack_hours
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from testbed.by_hand import USAGE, converse
 from testbed.grown_mesh import EAST, HUB, NAMES, NORTH, RESTRICTED, SOUTH, GrownMesh
 from testbed.images import Study, write_slices

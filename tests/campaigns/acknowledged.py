@@ -16,7 +16,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.part10 import read_file_meta
 from meshpacs.node.core.config_file import parse_config
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from testbed.images import Study, slices
 from tests.campaigns.campaign import Outcome
 

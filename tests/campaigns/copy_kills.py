@@ -21,7 +21,7 @@ from time import monotonic, sleep, time
 from meshpacs.archive.archive import Archive
 from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from testbed.nodes import NodeProcess, ending, found_and_join, up_all, wait_complete
 from tests.campaigns import quick_copies
 from tests.campaigns.acknowledged import Acknowledged, StudyFiles, write_study

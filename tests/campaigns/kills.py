@@ -20,7 +20,7 @@ from time import monotonic, sleep
 from meshpacs.archive.archive import INDEX_FILE, Archive
 from meshpacs.common.errors import MeshError
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from testbed.images import stock
 from testbed.nodes import (
     Json,

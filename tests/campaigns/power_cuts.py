@@ -22,8 +22,9 @@ from tempfile import TemporaryDirectory
 from time import monotonic
 
 from meshpacs.node.core.config import Config
+from meshpacs.node.core.founding import found
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import found, read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from testbed.nodes import (
     Json,
     NodeProcess,

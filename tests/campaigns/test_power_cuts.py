@@ -19,8 +19,8 @@ from meshpacs.archive.file_import.importer import Importer
 from meshpacs.archive.file_import.views import ImportStatus
 from meshpacs.archive.writers.staging import ReceivedLeaf
 from meshpacs.node.core.config import Config
+from meshpacs.node.core.founding import found
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import found
 from testbed.nodes import NotHere
 from tests.campaigns import power_cuts
 from tests.campaigns.acknowledged import Acknowledged, write_study

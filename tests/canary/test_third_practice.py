@@ -19,7 +19,7 @@ from meshpacs.mesh.protocol.codec import decode, pack, unpack
 from meshpacs.mesh.protocol.messages import Ask, HealthReport, Recall
 from meshpacs.mesh.signed_notes.study_notes import notes_key, stored_note, unseal
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.node.hiding.hidden_queries import open_envelope
 from meshpacs.node.readers.grants import Subject, digest
 from meshpacs.query.query import NamedPatient

@@ -2,7 +2,7 @@
 
 from meshpacs.common.members import Role
 from meshpacs.common.structs import replace
-from meshpacs.node.core.init_join import join
+from meshpacs.node.core.joining import join
 from meshpacs.operation.health.views import Verdict
 from tests.node.membership.test_relay_links import HIDDEN, until_callable
 from tests.node.whole_nodes import LocalMesh, LocalNode

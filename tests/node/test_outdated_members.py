@@ -7,7 +7,7 @@ from meshpacs.common.problems import Health
 from meshpacs.common.structs import replace
 from meshpacs.mesh.transport import handshake
 from meshpacs.node import network
-from meshpacs.node.core import init_join
+from meshpacs.node.core import joining
 from meshpacs.node.erasure.findings import plan_findings
 from meshpacs.node.membership import membership
 from meshpacs.operation.health.views import PeerState, Verdict
@@ -143,7 +143,7 @@ async def test_a_joiner_names_an_inviting_member_that_is_too_old(tmp_path, monke
 async def test_an_old_joiner_is_not_admitted(tmp_path, monkeypatch):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         nord = await mesh.founder()
-        monkeypatch.setattr(init_join, "__version__", OLD)
+        monkeypatch.setattr(joining, "__version__", OLD)
         with pytest.raises(Unavailable):
             await mesh.new_node("Sued").join(await nord.invite())
         assert nord.context.is_only_member

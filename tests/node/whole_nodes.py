@@ -21,8 +21,9 @@ from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import ConfigFile
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.founding import FoundedMesh, found
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import FoundedMesh, JoinedMesh, found, join
+from meshpacs.node.core.joining import JoinedMesh, join
 from meshpacs.node.membership.relay_links import RelayTimes
 from meshpacs.node.replication.intervals import Intervals
 from meshpacs.node.service import NodeService

@@ -10,8 +10,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_change import change_settings, typed_value
 from meshpacs.node.core.config_file import RETIRED_KEYS, load_config
+from meshpacs.node.core.founding import found
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import found
 from meshpacs.operation.backup.backup import back_up
 from meshpacs.upgrades.settings import convert_settings
 from meshpacs.upgrades.steps import run_steps, upgrade

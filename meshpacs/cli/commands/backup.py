@@ -486,7 +486,7 @@ def _amount(record: "BackupRecord") -> str:
 def _next_steps(home: Home, date: str) -> Lines:
     """Say what becomes of the decisions, orders and studies that are newer than the backup."""
     from meshpacs.common.members import Role
-    from meshpacs.node.core.init_join import read_stored_identity
+    from meshpacs.node.core.stored_identity import read_stored_identity
     from meshpacs.node.restored.heard_members import CHECKLIST
 
     clinics = 1

@@ -108,7 +108,7 @@ def _own_backup(home: Home, path: Path) -> Path | None:
     for folder in (path, *path.parents[:2]) if path.is_dir() else ():
         with suppress(OSError, ValueError, KeyError, TypeError):
             node = json.loads((folder / "backup.json").read_bytes())["node"]
-            from meshpacs.node.core.init_join import read_identity
+            from meshpacs.node.core.stored_identity import read_identity
 
             if home.has_node and node == read_identity(home).node.hex():
                 return folder
@@ -281,7 +281,7 @@ def _member_issuers(home: Home) -> dict[str, str]:
     with suppress(NodeNotRunning):
         peers = Client(home).get("/v1/peers")["peers"]
         return {peer["name"]: peer.get("issuer", "") for peer in peers}
-    from meshpacs.node.core.init_join import read_stored_identity
+    from meshpacs.node.core.stored_identity import read_stored_identity
 
     stored = read_stored_identity(home)
     return {
@@ -292,7 +292,7 @@ def _member_issuers(home: Home) -> dict[str, str]:
 
 
 def _may_have_members(home: Home) -> bool:
-    from meshpacs.node.core.init_join import read_stored_identity
+    from meshpacs.node.core.stored_identity import read_stored_identity
 
     try:
         return len(read_stored_identity(home).roster.members()) > 1

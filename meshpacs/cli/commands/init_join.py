@@ -24,7 +24,8 @@ from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
     from meshpacs.common.ids import NodeId
-    from meshpacs.node.core.init_join import FoundedMesh, JoinedMesh
+    from meshpacs.node.core.founding import FoundedMesh
+    from meshpacs.node.core.joining import JoinedMesh
 
 COMMANDS = {
     "Node": {
@@ -112,7 +113,8 @@ def init(
     Prints the recovery key once: write it on paper. The settings are saved in config.toml.
     """
     from meshpacs.node.core.config_file import written_fields
-    from meshpacs.node.core.init_join import found, new_config
+    from meshpacs.node.core.founding import found
+    from meshpacs.node.core.new_settings import new_config
 
     if if_missing and home.has_node:
         yield from _existing_node(home)
@@ -185,15 +187,14 @@ def join(
     import trio
 
     from meshpacs.node.core.config_file import written_fields
-    from meshpacs.node.core.init_join import (
+    from meshpacs.node.core.joining import (
         is_for_own_mesh,
-        new_config,
         read_unexpired_invite,
-        refuse_changes,
         refuse_other_mesh,
         uses_own_port,
     )
-    from meshpacs.node.core.init_join import join as join_mesh
+    from meshpacs.node.core.joining import join as join_mesh
+    from meshpacs.node.core.new_settings import new_config, refuse_changes
 
     if if_missing and home.has_node:
         refuse_other_mesh(home, invite)
@@ -292,7 +293,7 @@ def _ask_for_holders(home: Home) -> None:
 
 def _other_clinics(home: Home) -> dict["NodeId", str]:
     from meshpacs.node.core.holder_choice import possible_holders
-    from meshpacs.node.core.init_join import read_stored_identity
+    from meshpacs.node.core.stored_identity import read_stored_identity
 
     stored = read_stored_identity(home)
     return possible_holders(stored.roster, stored.identity.node)
@@ -357,7 +358,8 @@ def _warn_of_addresses(home: Home, *, is_tunnelled: bool = False) -> None:
 def _node_json(home: Home, *, created: bool) -> Json:
     """Describe a node as its files do. It may be running."""
     from meshpacs.node.core.config_file import load_config
-    from meshpacs.node.core.init_join import is_separate_practice, read_identity
+    from meshpacs.node.core.new_settings import is_separate_practice
+    from meshpacs.node.core.stored_identity import read_identity
 
     config = load_config(home.config)
     facts = home.facts()
@@ -381,7 +383,7 @@ def _node_lines(home: Home, node: "FoundedMesh | JoinedMesh") -> Lines:
 
 
 def _browsing_lines(home: Home) -> Lines:
-    from meshpacs.node.core.init_join import is_separate_practice, needs_health_choice
+    from meshpacs.node.core.new_settings import is_separate_practice, needs_health_choice
 
     if (separate := is_separate_practice(home)) is not None:
         yield (
@@ -458,7 +460,7 @@ def rekey(home: Home) -> Output:
 
     It stays the same member. The others refuse the old keys once they have heard of the new ones.
     """
-    from meshpacs.node.core.init_join import replace_keys
+    from meshpacs.node.core.stored_identity import replace_keys
 
     replace_keys(home)
     yield Answer({"home": str(home.folder)})

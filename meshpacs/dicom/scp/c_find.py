@@ -21,7 +21,7 @@ from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.identifiers import FindIdentifier, read_find_identifier, write_match
 from meshpacs.dicom.protocol.messages import FindRequest, FindResponse
 from meshpacs.dicom.scp import accepted_association
-from meshpacs.node.core.init_join import is_default_issuer
+from meshpacs.node.core.default_issuer import is_default_issuer
 from meshpacs.node.local_ids.labelled_search import LabelledSearch
 from meshpacs.query.fuzzy_names import fuzzy_query
 from meshpacs.query.matching import universal

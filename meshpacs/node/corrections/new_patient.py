@@ -16,7 +16,7 @@ from meshpacs.dataset.attributes import (
     stripped_text,
 )
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.init_join import is_default_issuer
+from meshpacs.node.core.default_issuer import is_default_issuer
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import SEX, patient_id_in, study_uid_of

@@ -20,7 +20,7 @@ from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.signed_notes import study_notes
 from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.node.incoming.relabelled import RESTORER, Returned, withdrawn_prior
 from meshpacs.node.ownership.attribution import is_derived, is_image
 

@@ -27,7 +27,7 @@ from meshpacs.common.structs import replace
 from meshpacs.node.core.config import MIB
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_identity
+from meshpacs.node.core.stored_identity import read_identity
 from meshpacs.node.incoming.foreign_ids import ForeignIds
 from meshpacs.node.incoming.offline_priors import OfflinePriors
 from meshpacs.node.incoming.relabelled import relabelling_of

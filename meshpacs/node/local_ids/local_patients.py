@@ -23,7 +23,7 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.init_join import is_default_issuer
+from meshpacs.node.core.default_issuer import is_default_issuer
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.person import (

@@ -26,7 +26,8 @@ from meshpacs.mesh.transport.dialer import dial_invite
 from meshpacs.mesh.transport.join import request_roster
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import JOIN_S, read_stored_identity, read_unexpired_invite
+from meshpacs.node.core.joining import JOIN_S, read_unexpired_invite
+from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.node.membership.views import MemberView, RosterUpdateView
 
 

@@ -6,7 +6,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem, ProminentNote
 from meshpacs.common.quoting import quote
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.init_join import default_issuer, is_default_issuer
+from meshpacs.node.core.default_issuer import default_issuer, is_default_issuer
 from meshpacs.query.mixed_studies import Decisions
 
 SHOWN = 5

@@ -20,7 +20,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, Frozen, Mutable, field, replace
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.init_join import is_default_issuer
+from meshpacs.node.core.default_issuer import is_default_issuer
 from meshpacs.node.decisions.identity_notes import IdentityNotes
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patient_links import PatientLinks

@@ -18,8 +18,8 @@ from meshpacs.mesh.membership.authentication import RosterCrypto
 from meshpacs.mesh.signed_notes import erasure_steps, study_keys, study_notes
 from meshpacs.mesh.signed_notes.note_sync import ReadNote
 from meshpacs.mesh.signed_notes.note_table import SCHEMA, NoteTable
-from meshpacs.node.core.init_join import StoredIdentity
 from meshpacs.node.core.sqlite_store import SqliteStore, set_aside
+from meshpacs.node.core.stored_identity import StoredIdentity
 
 T = TypeVar("T")
 

@@ -39,7 +39,7 @@ from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_identity, read_stored_identity
+from meshpacs.node.core.stored_identity import read_identity, read_stored_identity
 from meshpacs.operation.backup.catalog import NOTES, Decisions, open_catalog
 from meshpacs.operation.backup.coding import Encrypted
 from meshpacs.operation.backup.folder import (

@@ -23,7 +23,7 @@ from meshpacs.mesh.fetching.competing_manifests import counting_parts, read_stor
 from meshpacs.mesh.fetching.manifest import Manifest, added_entries, read_body, read_signed, shares
 from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, StudyNotes, notes_key, study_digest
-from meshpacs.node.core.init_join import StoredIdentity
+from meshpacs.node.core.stored_identity import StoredIdentity
 from meshpacs.operation.backup.folder import INDEX, BackupFolder, BackupRecord, open_index
 
 NOTES = "notes.sqlite"

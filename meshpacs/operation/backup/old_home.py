@@ -19,7 +19,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
 from meshpacs.mesh.signed_notes.study_keys import SECRET_PURPOSE
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_identity
+from meshpacs.node.core.stored_identity import read_identity
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.restrictions import table
 from meshpacs.node.restrictions.unreleased import LISTED

@@ -4,7 +4,7 @@ from functools import cached_property
 from pathlib import Path
 
 from meshpacs.common.structs import replace
-from meshpacs.node.core.init_join import join
+from meshpacs.node.core.joining import join
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.hosts import on
 from tests.campaigns.lifecycle.steps import step

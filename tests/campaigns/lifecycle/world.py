@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 import trio
 
-from meshpacs.node.core.init_join import found, join
+from meshpacs.node.core.founding import found
+from meshpacs.node.core.joining import join
 from testbed.seaweedfs import SeaweedFS
 from tests.campaigns.lifecycle.bucket import ClinicBucket
 from tests.campaigns.lifecycle.clinic import Clinic

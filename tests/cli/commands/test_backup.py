@@ -12,8 +12,8 @@ from meshpacs.common.disk import read_secret
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.tally import NotDone, Tally
 from meshpacs.node.core.config import Config
+from meshpacs.node.core.founding import found
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import found
 from meshpacs.node.core.view_json import to_json
 from meshpacs.operation.backup.partial_restore import RestoredImages
 from tests.cli.served_node import run

@@ -15,7 +15,7 @@ import trio
 
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from testbed.nodes import NodeProcess, ending, free_ports
 from tests.cli.installed_program import ANYWHERE, meshpacs, up
 from tests.waiting import until

@@ -12,8 +12,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import asdict, replace
 from meshpacs.dicom.scp.worklist_entries import Entry, entry_of, read_entries, save_entry
 from meshpacs.node.core.config import Config
+from meshpacs.node.core.founding import found
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.init_join import found
 from meshpacs.node.core.pending_changes import pending_changes
 from testbed.nodes import mesh
 from tests.web.page.sample_patients import ANNA, file

@@ -16,8 +16,8 @@ from meshpacs.archive.archive import Archive
 from meshpacs.common.disk import DiskFull, DiskReadOnly, read_secret, write_durably, write_secret
 from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.node.core.config import Config
+from meshpacs.node.core.founding import found
 from meshpacs.node.core.home import HOME_FORMAT, Home, locate, select, typable
-from meshpacs.node.core.init_join import found
 from tests.dataset.small_files import instance
 
 unix_only = pytest.mark.skipif(sys.platform == "win32", reason="modes are Unix's")

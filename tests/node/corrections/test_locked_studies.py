@@ -19,7 +19,7 @@ from meshpacs.mesh.membership.node_record import NodeRecord
 from meshpacs.mesh.protocol.messages import ConfirmCopies, WantKeys
 from meshpacs.mesh.signed_notes.study_notes import Act, needs_study_key
 from meshpacs.node import network
-from meshpacs.node.core.init_join import replace_keys
+from meshpacs.node.core.stored_identity import replace_keys
 from meshpacs.node.corrections import locked_studies, unused_keys
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.membership import membership

@@ -5,7 +5,7 @@ import trio
 
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.mesh.membership.keys import FounderKey
-from meshpacs.node.core.init_join import replace_keys
+from meshpacs.node.core.stored_identity import replace_keys
 from meshpacs.node.membership.membership import Membership
 from meshpacs.operation.health.views import PeerState
 from tests.node.whole_nodes import local_mesh, study, uids, wait_for_state

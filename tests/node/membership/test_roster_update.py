@@ -5,7 +5,7 @@ import pytest
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.structs import replace
 from meshpacs.mesh.membership.invite import read_invite, write_invite
-from meshpacs.node.core.init_join import read_stored_identity
+from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.node.membership.roster_update import update_running_node, update_stopped_node
 from meshpacs.operation.health.views import Verdict
 from tests.node.rented_relay import relayed_mesh, rent_relay

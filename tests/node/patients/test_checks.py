@@ -5,7 +5,7 @@ import pytest
 from meshpacs.common.ids import NodeId
 from meshpacs.common.problems import Health
 from meshpacs.mesh.signed_notes.study_notes import Act
-from meshpacs.node.core.init_join import default_issuer
+from meshpacs.node.core.default_issuer import default_issuer
 from meshpacs.node.corrections.patient_corrections import typed_values
 from tests.archive.versions.test_split_studies import as_of_earlier_release, never_split
 from tests.features.practice_software.results.practice import image

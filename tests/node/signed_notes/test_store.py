@@ -8,7 +8,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.mesh.membership.founder_chains import Founder, Remove
 from meshpacs.mesh.signed_notes import note_table
 from meshpacs.mesh.signed_notes.study_notes import Act
-from meshpacs.node.core.init_join import StoredIdentity
+from meshpacs.node.core.stored_identity import StoredIdentity
 from meshpacs.node.signed_notes.store import NoteStore
 from tests.mesh.membership.sample_mesh import founder, mesh_of
 

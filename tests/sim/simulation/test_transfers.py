@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.node.core.config import Config
-from meshpacs.node.core.init_join import RELAY_SETTINGS
+from meshpacs.node.core.new_settings import RELAY_SETTINGS
 from meshpacs_sim.planning.bandwidth_use import RELAY_DAY_GIB
 from meshpacs_sim.planning.repetition import Repetition
 from meshpacs_sim.planning.studies import PlanWorkload

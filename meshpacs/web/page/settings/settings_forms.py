@@ -39,7 +39,7 @@ from meshpacs.node.core.config import (
 from meshpacs.node.core.config_change import preview_settings, typed_value
 from meshpacs.node.core.config_file import FIELDS, load_config, toml_value
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.init_join import default_issuer
+from meshpacs.node.core.default_issuer import default_issuer
 from meshpacs.operation.backup.backup import (
     check_is_no_file,
     encrypted_backups,
