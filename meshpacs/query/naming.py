@@ -8,7 +8,6 @@ enumerated. Nor do placeholders such as `Unknown^Unknown` or 1900-01-01, which s
 import re
 import unicodedata
 from collections.abc import Callable, Collection
-from itertools import combinations, product
 
 from meshpacs.dataset.ages import UNKNOWN_DATE
 from meshpacs.dataset.attributes import PATIENT_NAME, STUDY_INSTANCE_UID, Level, tag_of
@@ -22,12 +21,14 @@ BIRTH_DATE = tag_of("PatientBirthDate")
 MAX_WORDS = 10
 """Maximum words of a name, so that one name cannot be a list of guesses."""
 
-_UNSPACED = "\u1100-\u11ff\u3040-\u30ff\u3400-\u9fff\uac00-\ud7af"
-_WORD = re.compile(rf"[{_UNSPACED}]|[^\W{_UNSPACED}]+")
+UNSPACED = "\u1100-\u11ff\u3040-\u30ff\u3400-\u9fff\uac00-\ud7af"
+"""The characters of scripts in which names are written without spaces."""
+
+_WORD = re.compile(rf"[{UNSPACED}]|[^\W{UNSPACED}]+")
 """A word, or one character of a script in which names are written without spaces."""
 
 
-def _components(name: str) -> list[list[list[str]]]:
+def name_components(name: str) -> list[list[list[str]]]:
     """For each group of a PN value, the words of its family, given and middle name.
 
     Transliterated umlauts are reduced, so `ue` becomes `u`.
@@ -39,7 +40,7 @@ def _components(name: str) -> list[list[list[str]]]:
 
 def _words(name: str) -> list[list[str]]:
     """The words of each group of a PN value."""
-    return [[word for part in group for word in part] for group in _components(name)]
+    return [[word for part in group for word in part] for group in name_components(name)]
 
 
 def _folded(text: str) -> frozenset[str]:
@@ -76,17 +77,17 @@ DESCRIPTIONS = _folded(
 PARTICLES = _folded("thi van von der den de la del di da al el bin binti")
 """Parts of names that a large share of a population has."""
 
-_COMMON = _UNIDENTIFIED | DESCRIPTIONS | PARTICLES
+COMMON_WORDS = _UNIDENTIFIED | DESCRIPTIONS | PARTICLES
 """The words that do not tell two patients apart."""
 
 
-def _is_placeholder(words: Collection[str]) -> bool:
+def is_placeholder_group(words: Collection[str]) -> bool:
     """Whether the words of one group stand for an unidentified patient."""
     if any(map(_TEST_MARK.match, words)):
         return True
     stems = {word.rstrip("0123456789") for word in words}
     if not _UNIDENTIFIED.isdisjoint(stems):  # one such word beside a name may be a name, too
-        return not any(len(word) > 1 and word.isalpha() for word in stems - _COMMON - _ALIASES)
+        return not any(len(word) > 1 and word.isalpha() for word in stems - COMMON_WORDS - _ALIASES)
     plain = frozenset(word for word in words if not word.isdecimal())
     return bool(plain) and (plain in _STOCK_NAMES or plain <= DESCRIPTIONS)
 
@@ -94,7 +95,7 @@ def _is_placeholder(words: Collection[str]) -> bool:
 def is_placeholder(name: str) -> bool:
     """Whether a name stands for an unidentified patient, so that strangers share it."""
     groups = [words for words in _words(name) if words]
-    return bool(groups) and all(map(_is_placeholder, groups))
+    return bool(groups) and all(map(is_placeholder_group, groups))
 
 
 def whole_names(name: str) -> list[frozenset[str]]:
@@ -115,14 +116,14 @@ def is_covered(
     makes another name. A placeholder is never covered, and a newborn only by its whole name, since
     twins may differ in one letter.
     """
-    for group in _components(name):
+    for group in name_components(name):
         plain = [word for part in group for word in part]
-        if len(plain) < 2 or _is_placeholder(plain):
+        if len(plain) < 2 or is_placeholder_group(plain):
             continue
         stored = set(map(key, plain))
         if any(words == stored for words in named):
             return True
-        is_unspaced = re.search(f"[{_UNSPACED}]", plain[-1])
+        is_unspaced = re.search(f"[{UNSPACED}]", plain[-1])
         is_described = any(word in DESCRIPTIONS for part in group[1:] for word in part)
         if is_unspaced or is_described:
             continue  # only the whole name covers it
@@ -136,7 +137,7 @@ def is_covered(
 
 def _telling_words(group: list[list[str]], key: Callable[[str], str]) -> list[set[str]]:
     """For each component of a name that is not empty, the words that tell patients apart."""
-    telling = [{key(word) for word in part if word not in _COMMON} for part in group if part]
+    telling = [{key(word) for word in part if word not in COMMON_WORDS} for part in group if part]
     family_name = group[0]
     if len(family_name) == 1:
         telling[0] = {key(family_name[0])}
@@ -147,42 +148,6 @@ def _shares_family_and_given_name(words: frozenset[str], telling: list[set[str]]
     """Whether `words` has two of a name's `_telling_words`, from its family and given name."""
     shared = words & set[str]().union(*telling)
     return len(shared) > 1 and all(words & part for part in telling[:2])
-
-
-def asked_tokens(patient: NamedPatient) -> list[bytes]:
-    """The birth day with each whole name, and with each pair of its words (PROTOCOL 5.15).
-
-    One of these is among the `stored_tokens` of each name that `is_covered` accepts.
-    """
-    day = birth_day(patient.birth_date) or 0
-    names = whole_names(patient.name)
-    pairs = (pair for words in names for pair in combinations(words, 2))
-    return sorted({_token(day, words) for words in (*names, *pairs)})
-
-
-def stored_tokens(name: str, day: int) -> set[bytes]:
-    """The birth day with each family name and each other word that tells patients apart.
-
-    A name without such a pair, or in a script without spaces, has one token with all its words.
-    """
-    tokens = set()
-    for group in _components(name):
-        plain = [word for part in group for word in part]
-        if len(plain) < 2 or _is_placeholder(plain):
-            continue
-        telling = set(plain) - _COMMON
-        if len(group[0]) == 1:
-            telling.add(group[0][0])
-        family = telling.intersection(next(filter(None, group)))
-        pairs = [{first, second} for first, second in product(family, telling) if first != second]
-        is_unspaced = re.search(f"[{_UNSPACED}]", plain[-1])
-        for words in [set(plain)] if is_unspaced or not pairs else pairs:
-            tokens.add(_token(day, words))
-    return tokens
-
-
-def _token(day: int, words: Collection[str]) -> bytes:
-    return f"{day} {' '.join(sorted(words))}".encode(errors="replace")
 
 
 def birth_day(birth_date: str) -> int | None:
@@ -199,7 +164,7 @@ def is_whole(patient: NamedPatient) -> bool:
 
 def is_distinct(patient: NamedPatient) -> bool:
     """Whether a node may name a patient by itself. Twins who are both `Huber^Baby` are not."""
-    given = [word for group in _components(patient.name) for part in group[1:] for word in part]
+    given = [word for group in name_components(patient.name) for part in group[1:] for word in part]
     return is_whole(patient) and not (given and set(given) <= DESCRIPTIONS)
 
 

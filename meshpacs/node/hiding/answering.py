@@ -47,7 +47,7 @@ from meshpacs.node.readers.granting import Granting
 from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.node.readers.patient_naming import share_of_limit
 from meshpacs.node.study_state.lost_studies import LostStudies
-from meshpacs.query.naming import stored_tokens
+from meshpacs.query.name_tokens import stored_tokens
 from meshpacs.query.query import NamedPatient, Query
 
 IDLE_S = 30.0

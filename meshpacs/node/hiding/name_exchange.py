@@ -39,7 +39,8 @@ from meshpacs.dataset.ages import UNKNOWN_DATE
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID
 from meshpacs.mesh.protocol.codec import pack, unpack
 from meshpacs.mesh.protocol.messages import DeclareEmergency, EmergencyBox, NameBox, SoughtPatient
-from meshpacs.query.naming import asked_tokens, birth_day, exact_values, is_whole
+from meshpacs.query.name_tokens import asked_tokens
+from meshpacs.query.naming import birth_day, exact_values, is_whole
 from meshpacs.query.query import NamedPatient, Query
 
 GROUPS = 1024

@@ -18,7 +18,7 @@ from meshpacs_sim.planning.evaluation import Evaluation, Variant
 from meshpacs_sim.planning.opening_hours import HOURS, hour_name
 from meshpacs_sim.planning.prefetch import PrefetchResult
 from meshpacs_sim.planning.repetition import PriorAvailability
-from meshpacs_sim.simulation.transfers import RELAY_MBIT
+from meshpacs_sim.simulation.relayed_transfers import RELAY_MBIT
 from meshpacs_sim.statistics.intervals import Estimate
 
 NIGHT_HOURS = (*range(6), 22, 23)

@@ -5,8 +5,7 @@ engine's own messages. A transfer runs while both of its sites are open. Fetches
 for, go first, then prefetches, first copies, second copies and so on; among equals the oldest goes
 first. The rest of a transfer continues in the next minute, so each takes at least one minute.
 
-If others can dial neither of two sites, and hole punching fails at one of them, a third site relays
-their transfers and needs as much of its own internet connection, in both directions.
+`relayed_transfers.py` says which transfers pass a third site.
 
 This is a model; real nodes do not schedule transfers in this way.
 """
@@ -17,17 +16,13 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
 
+from meshpacs_sim.simulation.relayed_transfers import RELAY_MBIT, Routers
+
 # Ranks of transfers. Further copies have the ranks 2, 3 and so on; moves come last.
 FETCH = 0
 PREFETCH = 0.5
 COPY = 1
 MOVE = 100
-
-RELAY_MBIT = 20
-"""Speed of all transfers together that one clinic relays: the default of `relay.limits`.
-
-A rented relay has no such limit.
-"""
 
 
 @dataclass(slots=True)
@@ -91,9 +86,7 @@ class TransferModel:
             punching: a bit mask of the sites at which hole punching works.
             rented_relays: a bit mask of the sites that are rented relays.
         """
-        self._reachable = reachable
-        self._punching = punching
-        self._rented_relays = rented_relays
+        self._routers = Routers(reachable, punching, rented_relays, _bytes_per_minute(RELAY_MBIT))
         self._relays: dict[int, int] = {}
         """The sites that can relay in this minute, and the bytes that each may still relay."""
         self._online = online
@@ -144,30 +137,13 @@ class TransferModel:
             upload = self._speeds[src][0]
             backlog = sum(size for other, size in self._unsent[src].items() if other <= rank)
             speed = upload
-            if self._is_relayed(src, dst):
-                relayed = max(self._relay_speeds(self.minute).values(), default=upload)
+            if self._routers.needs_relay(src, dst):
+                relays = self._routers.relay_speeds(self._online(self.minute), self._speeds)
+                relayed = max(relays.values(), default=upload)
                 speed = min(upload, relayed)
             return backlog / upload + size_bytes / speed
 
         return min(holders, key=minutes)
-
-    def _is_relayed(self, src: int, dst: int) -> bool:
-        both = 1 << src | 1 << dst
-        return not self._reachable & both and self._punching & both != both
-
-    def _relay_speeds(self, minute: int) -> dict[int, int]:
-        """The sites that relay in this minute, and the bytes that each can relay in it.
-
-        Clinics relay only while no rented relay is online.
-        """
-        reachable = self._reachable & self._online(minute)
-        rented = reachable & self._rented_relays
-        limit = inf if rented else _bytes_per_minute(RELAY_MBIT)
-        return {
-            site: int(min(limit, *speeds))
-            for site, speeds in enumerate(self._speeds)
-            if (rented or reachable) >> site & 1
-        }
 
     def advance(self, minute: int) -> None:
         """Simulate until the beginning of this minute."""
@@ -185,7 +161,7 @@ class TransferModel:
             sent, received = self._standing(site, hour)
             up.append(max(0, upload - sent // 60))
             down.append(max(0, download - received // 60))
-        self._relays = self._relay_speeds(minute)
+        self._relays = self._routers.relay_speeds(online, self._speeds)
         limited = False
         for rank in sorted(self._queues):
             if rank >= COPY and not limited:
@@ -214,7 +190,7 @@ class TransferModel:
         src = transfer.src
         dst = transfer.dst
         size = min(transfer.left, up[src], down[dst])
-        if self._is_relayed(src, dst):
+        if self._routers.needs_relay(src, dst):
             size = self._relay(size, minute, up, down)
         transfer.left -= size
         up[src] -= size

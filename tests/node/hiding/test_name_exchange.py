@@ -10,7 +10,8 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.messages import DeclareEmergency, NameBox, SoughtPatient
 from meshpacs.node.hiding import name_exchange as exchange
 from meshpacs.node.hiding.name_exchange import PERIOD_S, lock, offer, pair_of, seek, unlock
-from meshpacs.query.naming import birth_day, stored_tokens
+from meshpacs.query.name_tokens import stored_tokens
+from meshpacs.query.naming import birth_day
 from meshpacs.query.query import NamedPatient, Query
 
 MESH, NORTH, SOUTH, WEST, SECRET = (bytes([number]) * 32 for number in range(1, 6))

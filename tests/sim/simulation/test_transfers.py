@@ -7,7 +7,8 @@ from meshpacs.node.core.new_settings import RELAY_SETTINGS
 from meshpacs_sim.planning.bandwidth_use import RELAY_DAY_GIB
 from meshpacs_sim.planning.repetition import Repetition
 from meshpacs_sim.planning.studies import PlanWorkload
-from meshpacs_sim.simulation.transfers import COPY, FETCH, RELAY_MBIT, TransferModel
+from meshpacs_sim.simulation.relayed_transfers import RELAY_MBIT
+from meshpacs_sim.simulation.transfers import COPY, FETCH, TransferModel
 from tests.sim.planning.sample_plans import no_messages, plan, plan_with_different_hours, site
 
 MINUTE = 7_500_000
