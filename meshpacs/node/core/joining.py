@@ -23,12 +23,8 @@ from meshpacs.mesh.transport.join import JoinResult, request_to_join
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.local_network import LocalNetwork
 from meshpacs.node.core.clinic_names import shown_names
-from meshpacs.node.core.config import (
-    Config,
-)
-from meshpacs.node.core.config_file import (
-    load_config,
-)
+from meshpacs.node.core.config import Config
+from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.default_issuer import is_default_issuer
 from meshpacs.node.core.holder_choice import possible_holders, read_holders, refuse_all_holders
 from meshpacs.node.core.home import Home

@@ -11,15 +11,9 @@ from meshpacs.common.workers import Worker
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.decisions.resolver import Outcome, Resolver, Subject
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.worklist.announced_changes import (
-    AnnouncedChanges,
-    Announcement,
-)
+from meshpacs.node.worklist.announced_changes import AnnouncedChanges, Announcement
 from meshpacs.node.worklist.placed_orders import PlacedOrder, PlacedOrders
-from meshpacs.node.worklist.practice_file import (
-    KEPT_S,
-    PracticeFile,
-)
+from meshpacs.node.worklist.practice_file import KEPT_S, PracticeFile
 from meshpacs.node.worklist.refused_messages import RefusedMessage, RefusedMessages
 from meshpacs.node.worklist.repeated_messages import RepeatedMessages
 

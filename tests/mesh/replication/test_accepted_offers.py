@@ -9,9 +9,7 @@ from meshpacs.mesh.protocol.messages import OfferAnswer
 from meshpacs.mesh.replication import accepted_offers
 from meshpacs.mesh.replication.accepted_offers import RETRY_S, AcceptedOffers
 from meshpacs.mesh.replication.lease_table import LEASE_S
-from meshpacs.mesh.replication.own_offers import (
-    DELIVER_S,
-)
+from meshpacs.mesh.replication.own_offers import DELIVER_S
 from tests.mesh.replication.mesh_of_tables import EAST, NORTH, NOW, SOUTH, WEST, study
 from tests.mesh.replication.test_own_offers import SIZE, STUDY, UID, Node
 
