@@ -9,7 +9,6 @@ import re
 import shutil
 import sys
 import textwrap
-from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -119,9 +118,8 @@ def ask_secret(name: str, *, twice: bool = False, shown: bool = False) -> str:
     stdin: Any = sys.stdin
     with suppress(AttributeError, UnsupportedOperation):  # a line has been read already
         stdin.reconfigure(errors="surrogateescape")
-        start = stdin.buffer.peek(8)
-        encoding = encoding_of(start, "The input")
-        if encoding != "utf-8-sig" or start.startswith(BOM_UTF8):  # else that of the system
+        encoding = encoding_of(stdin.buffer.peek(8), "The input")
+        if encoding != "utf-8":  # unmarked bytes are in the system's encoding
             stdin.reconfigure(encoding=encoding, errors="replace")
     return sys.stdin.readline().rstrip("\r\n")
 

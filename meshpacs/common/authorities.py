@@ -5,7 +5,7 @@ import ssl
 from pathlib import Path
 
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
-from meshpacs.common.text_files import decoded, read_bytes
+from meshpacs.common.text_files import read_bytes, unicode_text
 
 PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
 
@@ -16,6 +16,16 @@ OTHER_HOST = 62, 64
 """OpenSSL's X509_V_ERR codes."""
 
 
+def pem_text(raw: bytes, file: str) -> str:
+    """The text of a PEM file. Any other file is taken for a certificate in DER, and converted.
+
+    Raises:
+        LocalFault: it is a workbook or a formatted document.
+    """
+    text = unicode_text(raw, file)
+    return text if "-----BEGIN" in text else ssl.DER_cert_to_PEM_cert(raw)
+
+
 def read_authorities(file: str, key: str) -> str:
     """Read the certificates of a PEM or DER file as PEM, dropping its other contents.
 
@@ -23,11 +33,8 @@ def read_authorities(file: str, key: str) -> str:
         LocalFault: it has none. The error names the setting `key`.
     """
     try:
-        raw = read_bytes(Path(file))
-        if b"-----BEGIN" in raw.replace(b"\0", b""):  # also in UTF-16
-            text = "\n".join(PEM.findall(decoded(raw, file))).replace("\r", "") + "\n"
-        else:
-            text = ssl.DER_cert_to_PEM_cert(raw)
+        found = PEM.findall(pem_text(read_bytes(Path(file)), file))
+        text = "\n".join(found).replace("\r", "") + "\n"
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=text)
     except (LocalFault, OSError, ValueError, TypeError) as error:
         raise LocalFault("{ca} has no readable certificate.", "Check {key} in config.toml.").format(

@@ -202,8 +202,9 @@ def _first_cells(file: Path) -> list[str]:
             start = re.sub(rb"<[^>]*>?", b",", packed.open(name).read(SNIFFED_BYTES))
     if _BINARY.match(start):
         return [""]
-    text = start.replace(b"\0", b"").decode("latin-1").lower()  # it may be in UTF-16
-    return [re.sub("[^a-z]", "", cell) for cell in re.split(r"[,;|\x01-\x1f]", text)]
+    # Dropping all but ASCII letters suits any encoding, and old workbooks, which mix two.
+    cells = re.split(rb"[,;|\x01-\x1f]", start.lower())
+    return [re.sub(rb"[^a-z]", b"", cell).decode() for cell in cells]
 
 
 def possible_originals(number: str) -> Iterator[str]:

@@ -9,6 +9,7 @@ import io
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import count, islice, product
 from pathlib import Path
 
@@ -16,7 +17,7 @@ from meshpacs.common.disk import replace_file
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_TABLE_BYTES, MAX_TABLE_CELLS
 from meshpacs.common.structs import Frozen
-from meshpacs.common.text_files import encoding_of, read_bytes
+from meshpacs.common.text_files import encoding_of, guess_text, read_bytes
 
 TITLE_ROWS = 50
 """Rows that may stand above the headings."""
@@ -79,6 +80,7 @@ def read_table(
         LocalFault: it is missing, cannot be read, is too large, or is ambiguous.
     """
     text, is_guessed = _decode(read_bytes(file, MAX_TABLE_BYTES), file, encoding, errors)
+    text = text.lstrip("\ufeff").rstrip("\x1a")
     above, delimiter = _find_headings(text, ids, file)
     records = islice(_records(text, delimiter, file), above, None)
     table = TableFile(file, next(records)[1], [], [], is_guessed)
@@ -162,15 +164,13 @@ def _open_quote() -> LocalFault:
 
 
 def _decode(raw: bytes, file: Path, encoding: str, errors: str) -> tuple[str, bool]:
+    """The text, and whether its encoding is guessed."""
     unicode = encoding_of(raw, str(file))
-    # Western Excel saves "CSV" in Windows-1252.
-    guesses = ["cp1252"] if unicode == "utf-8-sig" and not raw.startswith(b"\xef\xbb\xbf") else []
-    for candidate in [encoding] if encoding else [unicode, *guesses]:
-        try:
-            text = raw.decode(candidate, errors)
-        except (UnicodeError, LookupError):
-            continue
-        return text.lstrip("\ufeff").rstrip("\x1a"), candidate != (encoding or unicode)
+    if encoding or errors != "strict":
+        with suppress(UnicodeError, LookupError):
+            return raw.decode(encoding or unicode, errors), False
+    elif (guess := guess_text(raw, str(file))).is_valid:
+        return guess.text, guess.is_legacy
     raise LocalFault(
         "{file} cannot be read as {encoding}.",
         "Save it as CSV in UTF-8, or name its encoding, as in --encoding cp1251.",

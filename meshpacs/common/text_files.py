@@ -1,15 +1,15 @@
 """Text files that users type, or save with an editor or a spreadsheet.
 
 They come as UTF-8 or UTF-16, with or without a byte-order mark, and with the line ends of any
-system. All of them are read alike. Other encodings are refused, because guessing one can change
-names without notice.
+system. All of them are read alike. `read_text` refuses other encodings, because guessing one can
+change names without notice; `guess_text` is for the files that must be read anyway.
 """
 
 import re
 import tomllib
 from io import BufferedReader, BytesIO, TextIOWrapper
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_TYPED_BYTES
@@ -32,19 +32,14 @@ def encoding_of(start: bytes, file: str) -> str:
     Raises:
         LocalFault: it is no text file.
     """
+    import json  # not at the top: `meshpacs --help` imports this module
+
     for magic, what in _OTHER_FORMATS.items():
         if start.startswith(magic):
             raise LocalFault(
                 "{file} is {what}, not a text file.", "Save it as plain text; a table as CSV."
             ).format(file=file, what=what)
-    if start.startswith((b"\xff\xfe", b"\xfe\xff")):
-        return "utf-16"
-    # Without a mark, the zeros of ASCII characters tell UTF-16 and its byte order.
-    if start[1:2] == b"\0" and start[:1] != b"\0":
-        return "utf-16-le"
-    if start[:1] == b"\0" and start[1:2] != b"\0":
-        return "utf-16-be"
-    return "utf-8-sig"
+    return json.detect_encoding(start)
 
 
 def text_lines(file: BufferedReader, name: str) -> TextIOWrapper:
@@ -60,16 +55,53 @@ def text_lines(file: BufferedReader, name: str) -> TextIOWrapper:
     return TextIOWrapper(file, encoding=encoding, errors="replace")
 
 
-def decoded(raw: bytes, file: str) -> str:
-    """The text of a file that should be ASCII, such as a key, in whatever encoding it was saved.
+def unicode_text(raw: bytes, file: str) -> str:
+    """The text of a file of which only ASCII counts, such as PEM. Invalid bytes become U+FFFD.
 
     Raises:
         LocalFault: it is no text file.
     """
-    try:
-        return raw.decode(encoding_of(raw, file))
-    except UnicodeError:
-        return raw.decode("cp1252", "replace")
+    return raw.decode(encoding_of(raw, file), "replace")
+
+
+class Guess(NamedTuple):
+    text: str
+    is_legacy: bool
+    """The bytes are not Unicode, and fit the legacy encoding. They may still be in another one."""
+    is_valid: bool
+    """The bytes fit one of the two. Otherwise the text is not to be trusted."""
+
+
+def guess_text(raw: bytes, file: str, legacy: str = "cp1252") -> Guess:
+    """Read Unicode, or else a legacy encoding: by default that of Western Excel and Word.
+
+    Statistical detectors are no alternative: they silently misread short German texts.
+
+    Raises:
+        LocalFault: it is no text file.
+    """
+    import logging
+
+    from bs4 import UnicodeDammit  # late, because it takes 0.1 s
+
+    logging.getLogger("bs4.dammit").disabled = True  # it would print what `is_valid` says
+    unicode = encoding_of(raw, file)
+    # As `known_definite_encodings`, "utf-16" would be tried without the mark of its byte order.
+    found = UnicodeDammit(raw, user_encodings=[unicode, legacy])
+    is_unicode = found.original_encoding == (found.detector.sniffed_encoding or unicode)
+    is_legacy = not is_unicode and (unicode, found.original_encoding) == ("utf-8", legacy)
+    text = found.unicode_markup or ""
+    is_lossy = found.contains_replacement_characters and bool(text)
+    return Guess(text, is_legacy, is_valid=(is_unicode or is_legacy) and not is_lossy)
+
+
+def decoded(raw: bytes, file: str) -> str:
+    """The text of a file that its reader checks, such as a key, even if Word has saved it.
+
+    Raises:
+        LocalFault: it is no text file.
+    """
+    return guess_text(raw, file).text
 
 
 def read_bytes(file: Path, limit: int = MAX_TYPED_BYTES) -> bytes:
@@ -108,7 +140,7 @@ def read_text(file: Path) -> str:
         return TextIOWrapper(BytesIO(raw), encoding=encoding).read()
     except UnicodeError as error:
         line = 1
-        if isinstance(error, UnicodeDecodeError) and encoding == "utf-8-sig":
+        if isinstance(error, UnicodeDecodeError) and encoding.startswith("utf-8"):
             line += raw.count(b"\n", 0, error.start)
         raise LocalFault(
             "{file}, line {line}: a character is not in UTF-8.",

@@ -17,9 +17,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from meshpacs.common.authorities import pem_text
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
-from meshpacs.common.text_files import decoded
 
 KEY_BITS = 3072
 """RSA, as strong as 128 bits (NIST SP 800-57); RFC 9325 4.5 requires at least 2048. Not an elliptic
@@ -268,9 +268,7 @@ def read_certificates(data: bytes, where: str) -> tuple[Certificate, ...]:
         LocalFault: there is none, or one cannot be read; the error names `where`.
     """
     try:
-        if b"-----BEGIN" in data.replace(b"\0", b""):  # also in UTF-16
-            return tuple(x509.load_pem_x509_certificates(decoded(data, where).encode()))
-        return (x509.load_der_x509_certificate(data),)
+        return tuple(x509.load_pem_x509_certificates(pem_text(data, where).encode()))
     except ValueError as error:
         raise LocalFault(
             "{where} holds no certificate that can be read.",

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.text_files import parse_toml, read_text, text_lines
+from meshpacs.common.text_files import guess_text, parse_toml, read_text, text_lines
 
 TEXT = 'name = "Café Süd"\nsize = 4\n'
 
@@ -39,6 +39,31 @@ def test_what_is_no_text_is_refused_with_the_cause(
     (tmp_path / "typed.toml").write_bytes(raw)
     with pytest.raises(LocalFault, match=message):
         read_text(tmp_path / "typed.toml")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("text", [TEXT, f"\ufeff{TEXT}", "", "\ufeff"])
+def test_unicode_is_not_guessed_with_or_without_its_mark(encoding: str, text: str) -> None:
+    assert guess_text(text.encode(encoding), "f") == (text.lstrip("\ufeff"), False, True)
+
+
+def test_other_bytes_are_read_in_the_legacy_encoding() -> None:
+    assert guess_text(TEXT.encode("cp1252"), "f") == (TEXT, True, True)
+    assert guess_text("слева".encode("cp1251"), "f", "cp1251") == ("слева", True, True)
+
+
+@pytest.mark.parametrize(
+    "raw",
+    [
+        TEXT.encode("cp850"),
+        b"\xef\xbb\xbf" + TEXT.encode("cp1252"),
+        TEXT.encode("utf-16")[:-1],
+        TEXT.encode("utf-16-le")[:-1],
+    ],
+)
+def test_no_third_encoding_is_guessed_and_none_for_damaged_unicode(raw: bytes, caplog) -> None:
+    assert not guess_text(raw, "f").is_valid
+    assert not [record for record in caplog.records if record.name.startswith("bs4")]
 
 
 def test_a_missing_file_and_a_folder_are_refused(tmp_path: Path) -> None:

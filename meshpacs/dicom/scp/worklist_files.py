@@ -18,6 +18,7 @@ from typing import Any
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_IDENTIFIER_DEPTH, MAX_WORKLIST_FILE_BYTES
 from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.text_files import guess_text
 from meshpacs.dataset.attributes import (
     CHARACTER_SET,
     PATIENT_ID,
@@ -169,11 +170,11 @@ def _identifiers(record: Record, place: str) -> dict[int, str]:
 
 def _read_json(data: bytes, codec: str) -> list[Any]:
     """The entries: in the DICOM JSON model (PS3.18 annex F), or with keywords and plain values."""
+    guess = guess_text(data, "It", legacy=codec)
+    if not guess.is_valid:
+        raise LocalFault(f"It is not JSON: its text is neither in Unicode nor in {codec}.")
     try:
-        try:
-            tree = json.loads(data)
-        except UnicodeDecodeError:  # it is not Unicode, as JSON should be
-            tree = json.loads(data.decode(codec))
+        tree = json.loads(guess.text)
     except (ValueError, RecursionError) as error:
         raise LocalFault(f"It is not JSON: {error}.") from error
     return tree if isinstance(tree, list) else [tree]

@@ -19,7 +19,7 @@ from meshpacs.common.errors import Damaged, LocalFault
 from meshpacs.common.home_layout import HomeLayout
 from meshpacs.common.mounts import network_fault
 from meshpacs.common.phrases import phrase
-from meshpacs.common.text_files import decoded
+from meshpacs.common.text_files import unicode_text
 from meshpacs.windows.service_home import installed_home
 
 HOME_FORMAT = 3
@@ -151,7 +151,7 @@ class Home(HomeLayout):
             LocalFault: other users can read it.
         """
         raw = disk.read_secret(self.token_file) if self.token_file.exists() else b""
-        token = decoded(raw, str(self.token_file)).strip()
+        token = unicode_text(raw, str(self.token_file)).strip()
         if not re.fullmatch("[ -~]+", token):
             token = secrets.token_urlsafe(32)
             disk.write_secret(self.token_file, f"{token}\n".encode())

@@ -13,7 +13,7 @@ import numpy as np
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros
-from meshpacs.common.text_files import encoding_of
+from meshpacs.common.text_files import unicode_text
 from meshpacs_sim.graphs.csr import Bools, Csr, Floats, Int64s, edge_keys, from_edges, in_largest
 from meshpacs_sim.graphs.edge_lists import read_edge_list
 from meshpacs_sim.graphs.file_edges import FileEdges, node_number
@@ -93,7 +93,7 @@ def read_graph(
 
 def _edges(path: Path, latency: str | int, names: str) -> FileEdges:
     raw = file_bytes(path, START_BYTES)
-    start = raw.decode(encoding_of(raw, str(path)), "replace")
+    start = unicode_text(raw, str(path))
     for form, pattern in _OTHER_FORMATS.items():
         if pattern.search(start):
             raise LocalFault(
