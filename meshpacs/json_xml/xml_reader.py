@@ -2,8 +2,9 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NoReturn
 from xml.etree import ElementTree as ET
+from xml.parsers import expat
 
 from meshpacs.common.errors import Reason, Refused
 from meshpacs.common.limits import MAX_SEQUENCE_DEPTH
@@ -23,15 +24,31 @@ def read_xml(data: bytes) -> Json:
     """
     check_xml(data)
     try:
-        text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
-        if "<!DOCTYPE" in text:
-            # Entities could grow without limit, or name files.
-            raise Refused(Reason.MALFORMED, "The metadata has a document type declaration.")
-        return _data_set(ET.fromstring(text), 0)  # noqa: S314 - without entities, see above
-    except (ET.ParseError, ValueError) as error:
+        return _data_set(_parse(data), 0)
+    except (expat.ExpatError, LookupError) as error:  # the latter: an unknown encoding
+        raise Refused(Reason.MALFORMED, f"The metadata is not XML: {error}.") from error
+    except ValueError as error:
         raise Refused(
             Reason.MALFORMED, "The metadata is not XML in the Native DICOM Model."
         ) from error
+
+
+def _parse(data: bytes) -> ET.Element:
+    """Not by `ET.XMLParser`, which goes on expanding entities after a handler has refused them."""
+    tree = ET.TreeBuilder()
+    parser = expat.ParserCreate(namespace_separator="}")
+    parser.buffer_text = True
+    parser.StartDoctypeDeclHandler = _refuse_doctype
+    parser.StartElementHandler = tree.start
+    parser.EndElementHandler = tree.end
+    parser.CharacterDataHandler = tree.data
+    parser.Parse(data, True)
+    return tree.close()
+
+
+def _refuse_doctype(*_declaration: object) -> NoReturn:
+    """Its entities could grow without limit, or name files."""
+    raise Refused(Reason.MALFORMED, "The metadata has a document type declaration.")
 
 
 def _data_set(parent: ET.Element, depth: int) -> Json:
