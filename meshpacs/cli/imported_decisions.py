@@ -50,7 +50,8 @@ class ImportedDecisions:
         self.other_paths = tuple(path for path in paths if path not in named)
         self._named = [path.resolve() for path in named]
         files = dict.fromkeys((*self._named, *find_tables(self.other_paths)))
-        self._tables = {file: read_decisions(file) for file in files}
+        self._warnings = list[str]()
+        self._tables = {file: read_decisions(file, self._warnings.append) for file in files}
         for file, rows in self._tables.items():
             decision_rows.check_patients(file, rows)
             if file not in self._named:
@@ -60,7 +61,6 @@ class ImportedDecisions:
         self._refused: set[tuple[Path, int]] = set()
         self.without_studies: list[Json] = []
         self._skipped = set[Path]()
-        self._warnings = list[str]()
         for file, rows in self._tables.items():
             self._warnings += _ambiguous_births(file, rows)
         for path in self.other_paths:  # tables with other suffixes are found only with the images

@@ -2,12 +2,14 @@
 
 import re
 import zipfile
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from difflib import get_close_matches
 from enum import StrEnum
 from itertools import product
 from pathlib import Path, PurePosixPath
+
+from msgspec.structs import astuple
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
@@ -283,10 +285,13 @@ def check_patients(file: Path, rows: Mapping[int, Decision]) -> None:
             raise at_line(file, line, LocalFault(what, mend))
 
 
-def read_decisions(file: Path) -> dict[int, Decision]:
+def read_decisions(
+    file: Path, warn: Callable[[str], object] = lambda _: None
+) -> dict[int, Decision]:
     """Read the rows of a table, keyed by line number.
 
-    Only the column `decision` and the columns that a row needs must exist.
+    Only the column `decision` and the columns that a row needs must exist. `warn` is told if
+    letters may be misread.
 
     Raises:
         LocalFault: the table or one of its rows cannot be read.
@@ -312,6 +317,12 @@ def read_decisions(file: Path) -> dict[int, Decision]:
             found[row.line].check()
         except LocalFault as fault:
             raise at_line(file, row.line, fault) from None
+    texts = (text for decision in found.values() for text in astuple(decision))
+    if example := table.guessed_example(texts):
+        warn(
+            f'{file} is read as Windows-1252. If "{example}" is wrong, save it as CSV in UTF-8, '
+            "and import it again."
+        )
     return found
 
 

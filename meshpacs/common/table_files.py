@@ -68,6 +68,10 @@ class TableFile(Frozen):
             raise not_one_column(self.file, name, found)
         return plain.index(plain_heading(name))
 
+    def guessed_example(self, texts: Iterable[str]) -> str:
+        """The first of these texts of the table that a wrong guess would change; empty if none."""
+        return next((text for text in texts if self.is_guessed and not text.isascii()), "")
+
 
 def read_table(
     file: Path, ids: Sequence[str], *, encoding: str = "", errors: str = "strict"

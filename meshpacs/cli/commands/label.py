@@ -92,7 +92,7 @@ def _read(file: Path, encoding: str) -> dict[str, dict[str, str]]:
         more = f", and {len(source.comments) - 10} more" if len(source.comments) > 10 else ""
         print_lines(warning(f"Skipped as comments, with # and no series: {lines}{more}."))
     texts = (text for labels in table.labels.values() for pair in labels.items() for text in pair)
-    if source.is_guessed and (example := next((t for t in texts if not t.isascii()), "")):
+    if example := source.guessed_example(texts):
         advice = f'Read as Windows-1252. If "{example}" is wrong, repeat it with --encoding.'
         print_lines(warning(advice))
     return table.labels

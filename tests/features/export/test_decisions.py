@@ -15,6 +15,7 @@ from meshpacs.common.decision_rows import Decision, Kind, find_tables, read_deci
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
 from meshpacs.features.export.routes import ROUTES
+from meshpacs.node.core.home import Home
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.outgoing.gate import CollectionReader, LinkVisitor
 from meshpacs.node.restrictions.unreleased import Wait
@@ -152,6 +153,19 @@ async def test_a_study_with_an_undecided_patient_waits_for_a_decision_again(mesh
     await sued.service.migration.release()
     assert await withheld(sued, LinkVisitor()) == [1]
     assert sued.service.migration.undecided() == ["1.2.3.1"]
+
+
+@pytest.mark.parametrize(
+    ("encoding", "read_as"), [("cp1252", "Jäger"), ("cp850", "J„ger"), ("mac_roman", "JŠger")]
+)
+def test_a_guessed_encoding_is_reported_with_a_name_as_it_was_read(tmp_path, encoding, read_as):
+    file, home = tmp_path / "decisions.csv", Home(tmp_path / "home")
+    table = "decision;PID;patient_name\nopt-out;P1;Jäger\n"
+    file.write_text(table, encoding)
+    (warning,) = ImportedDecisions(home, [file], "").warnings()
+    assert f'is read as Windows-1252. If "{read_as}" is wrong' in str(warning)
+    file.write_text(table, "utf-8")
+    assert not [*ImportedDecisions(home, [file], "").warnings()]
 
 
 def test_a_table_is_read_as_a_spreadsheet_saves_it_or_refused_with_its_line(tmp_path):
