@@ -19,7 +19,13 @@ from meshpacs.admin_client.wording import labels
 from meshpacs.cli.output import Json
 from meshpacs.common.disk import disk_faults, write_durably
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.table_files import at_line, plain_heading, read_table, set_aside
+from meshpacs.common.table_files import (
+    at_line,
+    plain_heading,
+    read_table,
+    set_aside,
+    without_formulas,
+)
 from meshpacs.deidentification import pseudonym_table
 from meshpacs.deidentification.pseudonym_table import PseudonymRow
 
@@ -228,9 +234,8 @@ def _section(series: Json, paths: Sequence[str]) -> str:
 def _csv(head: str, rows: Iterable[Sequence[object]]) -> bytes:
     writer = csv.writer(text := io.StringIO())
     writer.writerow(head.split())
-    for row in rows:  # an apostrophe keeps a spreadsheet from running a text as a formula
-        cells = (" ".join(str(cell).split()) for cell in row)
-        writer.writerow(re.sub(r"(^|;)(?=\s*[-=+@])", r"\1'", cell) for cell in cells)
+    for row in rows:  # not `as_text`: a version can look like a number, and is read back
+        writer.writerow(without_formulas(" ".join(str(cell).split())) for cell in row)
     return text.getvalue().encode("utf-8-sig")
 
 

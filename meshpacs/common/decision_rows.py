@@ -13,7 +13,13 @@ from msgspec.structs import astuple
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen
-from meshpacs.common.table_files import at_line, not_one_column, plain_heading, read_table
+from meshpacs.common.table_files import (
+    at_line,
+    not_one_column,
+    plain_heading,
+    read_table,
+    without_apostrophes,
+)
 
 FILE = "decisions.csv"
 
@@ -48,9 +54,6 @@ _BINARY = re.compile(rb"(?!\xff\xfe|\xfe\xff|\xd0\xcf).{0,512}?[\1-\x08]", re.DO
 """Matches an image or a program, but neither a text in UTF-16 nor an old workbook."""
 
 _ZEROS = ["0" * count for count in range(4)]
-
-_APOSTROPHES = re.compile(r"^'|(?<=[,;\t\r\n])'(?=[=+\-@])")
-"""The apostrophes that keep a spreadsheet from interpreting a cell."""
 
 
 class Kind(StrEnum):
@@ -273,7 +276,7 @@ def check_patients(file: Path, rows: Mapping[int, Decision]) -> None:
         study = contents.column("study_uid")
         patient = contents.column("patient_id")
         for entry in contents.rows:
-            number = _APOSTROPHES.sub("", entry.cells[patient])
+            number = without_apostrophes(entry.cells[patient])
             exported.setdefault(entry.cells[study], set()).add(number)
     for line, row in rows.items():
         if row.decision in OF_PAIRS:  # they name the patients as these were at the decision
@@ -329,7 +332,7 @@ def read_decisions(
 def _plain_cell(cell: str) -> str:
     """A cell without what keeps a spreadsheet from interpreting it: apostrophes, or `="007"`."""
     formula = re.fullmatch('="([^"]*)"', cell)
-    return formula[1] if formula else _APOSTROPHES.sub("", cell)
+    return formula[1] if formula else without_apostrophes(cell)
 
 
 def _check_not_mangled(cell: str, rounded: Container[str]) -> None:

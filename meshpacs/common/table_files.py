@@ -28,13 +28,18 @@ _ID = re.compile(r"(?!#)\S*\d\S*")
 This distinguishes a row from other text.
 """
 
-_FORMULA = r"\s*[=+\-@＝＋－＠].*|[\t\r\n'].*"
-_NUMBER = r"0\d+|\d{12,}|[\d.,]+e[+-]?\d+|\d+([.,/:-]\d+){1,2}|\d{1,3}(\.\d{3})+"
-_NOT_TEXT = re.compile(f"{_FORMULA}|{_NUMBER}", re.DOTALL | re.IGNORECASE)
-"""Texts that a spreadsheet would run (CWE-1236), or change into a number or date."""
+_NUMBER = re.compile(
+    r"0\d+|\d{12,}|[\d.,]+e[+-]?\d+|\d+([.,/:-]\d+){1,2}|\d{1,3}(\.\d{3})+", re.IGNORECASE
+)
+"""Texts that a spreadsheet would change into a number or date."""
 
-_INNER_FORMULA = re.compile(r"(?<=[,;\t\r\n])(?=[=+\-@])")
+_FORMULA = re.compile(r"\s*[=+\-@＝＋－＠]|[\t\r\n']")
+"""The beginning of a text that a spreadsheet would run (CWE-1236)."""
+
+_INNER_FORMULA = re.compile(r"(?<=[,;\t\r\n])(?=[=+\-@])|(?<=;)(?= +[=+\-@])")
 """Where a formula begins for a spreadsheet that splits lines at another delimiter."""
+
+_APOSTROPHES = re.compile(r"^'|(?<=[,;\t\r\n])'(?=[=+\-@])|(?<=;)'(?= +[=+\-@])")
 
 
 class Row(Frozen):
@@ -227,5 +232,15 @@ def csv_text(rows: Iterable[Sequence[str]], delimiter: str) -> str:
 
 def as_text(cell: str) -> str:
     """A cell with the apostrophes that keep a spreadsheet from interpreting it."""
-    prefix = "'" if _NOT_TEXT.fullmatch(cell) else ""
+    return f"'{cell}" if _NUMBER.fullmatch(cell) else without_formulas(cell)
+
+
+def without_formulas(cell: str) -> str:
+    """A cell with the apostrophes that keep a spreadsheet from running it."""
+    prefix = "'" if _FORMULA.match(cell) else ""
     return prefix + _INNER_FORMULA.sub("'", cell)
+
+
+def without_apostrophes(cell: str) -> str:
+    """The reverse of `as_text`."""
+    return _APOSTROPHES.sub("", cell)

@@ -9,7 +9,7 @@ from meshpacs.common import table_files
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_LABEL_CHARACTERS, MAX_LABEL_KEY_CHARACTERS, MAX_LABEL_KEYS
 from meshpacs.common.structs import Frozen
-from meshpacs.common.table_files import as_text
+from meshpacs.common.table_files import as_text, without_apostrophes
 
 Labels = dict[str, dict[str, str]]
 """Keys and values, by Series Instance UID."""
@@ -45,7 +45,6 @@ With words, a key can name a column in any program, and is not taken for a formu
 _SIGN = re.compile(r"[<>]=?|[+≤≥]|(?<=[\w(])[-–−](?!\w)|[-–−](?=\s*$)")
 """Matches a sign. A dash that joins no words counts as a minus sign, as in `ER-`."""
 _NUMBER_OR_UID = re.compile(r"-?(0|[1-9]\d{0,10})(\.\d{0,10}[1-9])?|2\.25\.\d{5,}", re.ASCII)
-_ADDED_APOSTROPHES = re.compile(r"^'|(?<=[,;])'(?=[=+\-@])")
 
 
 def folded_key(text: str) -> str:
@@ -158,7 +157,7 @@ def _add_row(labels: Labels, keys: list[str], column: int, cells: list[str]) -> 
             raise LocalFault(
                 "The value in column {n} has no Series Instance UID.", "Correct that."
             ).format(n=at + 1)
-        plain = _ADDED_APOSTROPHES.sub("", typed) if "'" in typed else typed
+        plain = without_apostrophes(typed) if "'" in typed else typed
         value = checked_value(plain if plain != typed and cell(plain) == typed else typed)
         if labels.setdefault(series_uid, {}).setdefault(checked_key(key), value) != value:
             raise LocalFault(
