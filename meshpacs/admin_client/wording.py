@@ -1,4 +1,4 @@
-"""Times, sizes, counts and states as commands write them."""
+"""Times, counts and states as commands write them."""
 
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -41,30 +41,6 @@ def milliseconds(micros: int | None) -> str:
     if micros is None:
         return "–"
     return f"{micros / 1000:.1f} ms" if micros < 10_000 else f"{micros / 1000:.0f} ms"
-
-
-def duration(micros: int) -> str:
-    """Write microseconds in their two largest units: `3 h 5 min`."""
-    seconds = micros // 1_000_000
-    if seconds < 60:
-        return f"{seconds} s"
-    if seconds < 3600:
-        return f"{seconds // 60} min {seconds % 60} s"
-    if seconds < 86_400:
-        return f"{seconds // 3600} h {seconds % 3600 // 60} min"
-    return f"{seconds // 86_400} d {seconds % 86_400 // 3600} h"
-
-
-def size(count: int) -> str:
-    """Write a number of bytes in the largest unit that fits, in powers of 1000."""
-    amount = float(count)
-    for unit in ("B", "kB", "MB", "GB"):
-        if amount < 1000:
-            return (
-                f"{amount:.0f} {unit}" if unit == "B" or amount >= 100 else f"{amount:.1f} {unit}"
-            )
-        amount /= 1000
-    return f"{amount:.1f} TB"
 
 
 def plural(count: int, one: str, many: str = "") -> str:

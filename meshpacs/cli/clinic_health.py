@@ -4,9 +4,9 @@ import re
 import time
 from collections.abc import Iterator
 
-from meshpacs.admin_client.wording import size
 from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, text
 from meshpacs.cli.tables import Table
+from meshpacs.common.quantities import in_one_unit, size
 from meshpacs.node.core.home import typable
 
 COLUMNS = 100
@@ -57,10 +57,8 @@ def _figures(clinic: Json) -> list[str]:
 def _age(unix_us: int) -> str:
     if not unix_us:
         return "never"
-    minutes = max(0, int(time.time() - unix_us / 1e6) // 60)
-    if minutes < 60:
-        return f"{minutes} min"
-    return f"{minutes // 60} h" if minutes < 48 * 60 else f"{minutes // (24 * 60)} d"
+    count, unit = in_one_unit(max(0, int(time.time() - unix_us / 1e6) // 60))
+    return f"{count} {unit}"
 
 
 def own_problem_lines(view: Json) -> Iterator[Line]:

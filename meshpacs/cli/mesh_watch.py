@@ -8,10 +8,11 @@ from rich.live import Live
 from rich.text import Text
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import clock, count_studies, size, verdict_words
+from meshpacs.admin_client.wording import clock, count_studies, verdict_words
 from meshpacs.cli.clinic_health import clinics_table, other_problem_lines, own_problem_lines
 from meshpacs.cli.output import Json, console, is_for_script, print_json, text
 from meshpacs.cli.tables import Table
+from meshpacs.common.quantities import size
 from meshpacs.node.core.home import typable
 from meshpacs.web.page.texts import texts_in
 

@@ -14,11 +14,12 @@ import click
 import pytest
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import clock, duration, milliseconds, plural, safe, size
+from meshpacs.admin_client.wording import clock, milliseconds, plural, safe
 from meshpacs.cli import main as program
 from meshpacs.cli.commands.dicom.group import dicom
 from meshpacs.cli.main import FAILED, INTERRUPTED, declared_commands, run
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.quantities import duration, size
 from meshpacs.daemon import notify_systemd
 from tests.cli.served_node import create_home
 

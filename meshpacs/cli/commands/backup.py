@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import clock, count_studies, plural, size
+from meshpacs.admin_client.wording import clock, count_studies, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import FOLDER, home_option
 from meshpacs.cli.output import (
@@ -27,6 +27,7 @@ from meshpacs.cli.output import (
 )
 from meshpacs.common import quoting
 from meshpacs.common.errors import Damaged, LocalFault, MeshError
+from meshpacs.common.quantities import size
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:

@@ -5,21 +5,13 @@ from urllib.parse import quote
 import click
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import (
-    clock,
-    count_studies,
-    day,
-    duration,
-    iso_day,
-    labels,
-    plural,
-    size,
-)
+from meshpacs.admin_client.wording import clock, count_studies, day, iso_day, labels, plural
 from meshpacs.cli.commands.copies_disk import export_copies, import_copies
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import CommandWithOthers, yes_option
 from meshpacs.cli.output import Json, Line, Lines, ask, listed, progress_events, text
 from meshpacs.cli.tables import Table
+from meshpacs.common.quantities import duration, size
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 

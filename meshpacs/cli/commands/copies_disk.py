@@ -5,11 +5,12 @@ from pathlib import Path
 import click
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import count_studies, size
+from meshpacs.admin_client.wording import count_studies
 from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import FOLDER
 from meshpacs.cli.output import Json, Line, Lines, progress_events, tally_lines, warning
+from meshpacs.common.quantities import size
 from meshpacs.node.core.home import Home
 
 

@@ -3,12 +3,13 @@
 import click
 
 from meshpacs.admin_client.transport import FIND_S, Client
-from meshpacs.admin_client.wording import count_studies, labels, plural, size
+from meshpacs.admin_client.wording import count_studies, labels, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, ask, progress_events
 from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.typed_options import amount
+from meshpacs.common.quantities import size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {

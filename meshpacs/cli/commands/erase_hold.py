@@ -5,13 +5,14 @@ from urllib.parse import quote
 import click
 
 from meshpacs.admin_client.transport import FIND_S, Client
-from meshpacs.admin_client.wording import clock, count_studies, day, labels, plural, size
+from meshpacs.admin_client.wording import clock, count_studies, day, labels, plural
 from meshpacs.cli import completion
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, Lines, ask, indented
 from meshpacs.cli.restore_warning import restore_warning
 from meshpacs.cli.typed_options import LIST
+from meshpacs.common.quantities import size
 from meshpacs.dataset.person_names import person_name
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason

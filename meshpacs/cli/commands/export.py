@@ -5,11 +5,12 @@ from pathlib import Path
 import click
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import count_studies, plural, size
+from meshpacs.admin_client.wording import count_studies, plural
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import Json, Lines, if_interrupted, progress_text, tally_lines, warning
 from meshpacs.cli.review import ReviewOptions, check_apart_from_copies, review_options, run_review
 from meshpacs.cli.typed_options import KEYS
+from meshpacs.common.quantities import size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"export": "Write a patient's studies, or the whole archive, to a folder."}}

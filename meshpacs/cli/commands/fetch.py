@@ -6,12 +6,13 @@ import click
 
 from meshpacs.admin_client.completeness import completeness, fetch_gaps, missing_instances
 from meshpacs.admin_client.transport import FIND_S, Client
-from meshpacs.admin_client.wording import count_studies, day, duration, milliseconds, plural, size
+from meshpacs.admin_client.wording import count_studies, day, milliseconds, plural
 from meshpacs.cli.commands.restrict import emergency_option, show_emergency
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.options import FOLDER, KEPT, check_keep, keep_option
 from meshpacs.cli.output import Json, Line, Lines, listed, print_lines, progress_bar, warning
 from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.quantities import duration, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Studies": {"fetch": "Copy a study from other clinics into this archive."}}

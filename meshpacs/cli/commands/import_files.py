@@ -10,11 +10,12 @@ from urllib.parse import urlencode
 import click
 
 from meshpacs.admin_client.transport import Client, NodeNotRunning
-from meshpacs.admin_client.wording import plural, size
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.node_command import Answer, Output, caller_command, upgrade_if_needed
 from meshpacs.cli.output import Json, Line, Lines, listed, progress_text, warning
 from meshpacs.common import quoting
 from meshpacs.common.errors import LocalFault, MeshError, Refused
+from meshpacs.common.quantities import size
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshpacs.admin_client.wording import plural, size
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import (
     Command,
@@ -20,6 +20,7 @@ from meshpacs.cli.output import Json, Lines, can_ask, print_lines, warning
 from meshpacs.common.addresses import is_loopback, parse_address
 from meshpacs.common.limits import GIB
 from meshpacs.common.members import Role
+from meshpacs.common.quantities import size
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:

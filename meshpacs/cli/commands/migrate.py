@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import clock, count_studies, duration, labels, plural, safe, size
+from meshpacs.admin_client.wording import clock, count_studies, labels, plural, safe
 from meshpacs.cli.node_command import Answer, Output, caller_command
 from meshpacs.cli.output import (
     Json,
@@ -27,6 +27,7 @@ from meshpacs.cli.typed_options import HOURS, LIST, SPEED
 from meshpacs.common import quoting
 from meshpacs.common.disk import disk_faults, owner_only, remove_file, replace_file
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.quantities import duration, size
 from meshpacs.common.typed_keys import plain_key
 from meshpacs.node.core.home import Home
 

@@ -6,11 +6,12 @@ import click
 
 from meshpacs.admin_client import wording
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import clock, labels, milliseconds, plural, size, verdict_words
+from meshpacs.admin_client.wording import clock, labels, milliseconds, plural, verdict_words
 from meshpacs.cli.clinic_health import clinics_lines
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import Json, Line, Lines, console, notice_lines, text
 from meshpacs.cli.tables import Table
+from meshpacs.common.quantities import size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {"Mesh": {"peers": "List the other clinics, and whether they can be reached."}}

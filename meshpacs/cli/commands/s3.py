@@ -6,7 +6,7 @@ import time
 import click
 
 from meshpacs.admin_client.transport import Client, NodeNotRunning
-from meshpacs.admin_client.wording import plural, size
+from meshpacs.admin_client.wording import plural
 from meshpacs.cli.commands.backup import paper_key
 from meshpacs.cli.node_command import Answer, Output, home_command, node_command
 from meshpacs.cli.options import home_option
@@ -20,6 +20,7 @@ from meshpacs.cli.output import (
 )
 from meshpacs.cli.typed_options import amount
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.quantities import size
 from meshpacs.common.typed_keys import visible
 from meshpacs.node.core.home import Home
 

@@ -3,19 +3,12 @@
 from collections.abc import Iterator
 
 from meshpacs.admin_client.transport import Client
-from meshpacs.admin_client.wording import (
-    clock,
-    count_studies,
-    duration,
-    labels,
-    milliseconds,
-    plural,
-    size,
-)
+from meshpacs.admin_client.wording import clock, count_studies, labels, milliseconds, plural
 from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.output import LEVEL_COLOURS, Json, Line, Lines, read_tally, text
 from meshpacs.cli.tables import Table
 from meshpacs.common.addresses import is_loopback, parse_address
+from meshpacs.common.quantities import duration, size
 from meshpacs.node.core.home import Home
 
 COMMANDS = {

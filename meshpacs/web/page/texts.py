@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
 
+from meshpacs.common import quantities
 from meshpacs.common.structs import Frozen
 
 FOLDER = Path(__file__).parent / "text"
@@ -27,6 +28,8 @@ DAYS = {"en": "{0}-{1}-{2}", "de": "{2}.{1}.{0}"}
 """The format of a date, from year, month and day."""
 
 _FORMS: Mapping[object, str] = {1: "one", 2: "two"}
+
+_AGES = {"min": "mesh.minutes_ago", "h": "mesh.hours_ago", "d": "mesh.days_ago"}
 
 _DATE = re.compile(r"(\d{4})[-.]?(\d{2})[-.]?(\d{2})")
 _TIME = re.compile(r"(\d\d):?(\d\d)?")
@@ -74,14 +77,7 @@ class Texts(Frozen):
 
     def size(self, count: int) -> str:
         """A number of bytes in the largest unit that fits, in powers of 1000."""
-        units = ["kB", "MB", "GB", "TB"]
-        amount = count / 1000
-        unit = units.pop(0)
-        while amount >= 1000 and units:
-            amount = amount / 1000
-            unit = units.pop(0)
-        written = f"{amount:.0f}" if amount >= 100 or unit == "kB" else f"{amount:.1f}"
-        return f"{written.replace('.', POINTS[self.language])} {unit}"
+        return quantities.size(count).replace(".", POINTS[self.language])
 
     def moment(self, unix_us: int) -> str:
         """A time by this host's clock, with the day if it is not today."""
@@ -100,12 +96,8 @@ class Texts(Frozen):
         """How long ago a time was, in minutes, hours or days; 0 is `never`."""
         if not unix_us:
             return self("layout.never")
-        minutes = (now_us - unix_us) // 60_000_000
-        if minutes >= 48 * 60:
-            return self("mesh.days_ago", n=minutes // (24 * 60))
-        if minutes >= 60:
-            return self("mesh.hours_ago", n=minutes // 60)
-        return self("mesh.minutes_ago", n=minutes) if minutes > 0 else self("mesh.just_now")
+        count, unit = quantities.in_one_unit((now_us - unix_us) // 60_000_000)
+        return self(_AGES[unit], n=count) if count > 0 else self("mesh.just_now")
 
     def day(self, date: str) -> str:
         """Format a DICOM date (YYYYMMDD, or with separators). Any other text is left unchanged."""

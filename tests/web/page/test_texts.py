@@ -4,6 +4,7 @@ import re
 import string
 from importlib.resources import files
 
+from meshpacs.common.quantities import size
 from meshpacs.node.core.recent_events import SHOWN
 from meshpacs.web.page.texts import languages, texts_in
 
@@ -55,3 +56,9 @@ def test_each_text_that_a_template_names_exists():
             r"""\bt\(["'](\w+)\.(\w+)["'](?:[,)]| if)""", file.read_text("utf-8")
         ):
             assert name in texts_in("en").section(section), file.name
+
+
+def test_the_page_writes_a_size_as_commands_do():
+    counts = 400, 1500, 123_456_789
+    assert [texts_in("en").size(count) for count in counts] == [size(count) for count in counts]
+    assert [texts_in("de").size(count) for count in counts] == ["400 B", "1,5 kB", "123 MB"]
