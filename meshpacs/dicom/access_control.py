@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 
+from cachetools import FIFOCache
+
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_ae_title, is_loopback
 from meshpacs.common.clock import wall_us
@@ -36,15 +38,15 @@ class RepeatFilter(Mutable):
     An AE that retries every minute would otherwise fill the log.
     """
 
-    _seen: dict[tuple[str, ...], None] = field(default_factory=dict)
+    _seen: FIFOCache[tuple[str, ...], None] = field(
+        default_factory=lambda: FIFOCache(MAX_REMEMBERED)
+    )
 
     def is_new(self, *entry: str) -> bool:
         """Whether this entry is not among the last `MAX_REMEMBERED` different ones."""
         if entry in self._seen:
             return False
         self._seen[entry] = None
-        if len(self._seen) > MAX_REMEMBERED:
-            del self._seen[next(iter(self._seen))]
         return True
 
 

@@ -10,13 +10,13 @@ import contextlib
 import os
 import subprocess
 import sys
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
 import msgspec
 import trio
+from cachetools import FIFOCache
 
 from meshpacs.common import limits
 from meshpacs.common.cache import Cache, unchanging
@@ -101,7 +101,7 @@ class Transcoder:
         self._renderings = trio.CapacityLimiter(limits.MAX_DECODERS)
         # A thread may outlive its conversion, so threads have a limit of their own.
         self._threads = trio.CapacityLimiter(MAX_CONVERSIONS)
-        self._failed: OrderedDict[Digest, None] = OrderedDict()
+        self._failed: FIFOCache[Digest, None] = FIFOCache(FAILED_KEPT)
         """The most recent contents whose pixels could not be decoded."""
         self._indexes = Cache[FrameIndex](
             limits.FRAME_INDEXES_BYTES, limits.FRAME_INDEX_KEPT_S, unchanging
@@ -211,8 +211,6 @@ class Transcoder:
                     data = await self._decoders.decode(stored, source, target)
                 except MeshError:
                     self._failed[entry.root] = None
-                    if len(self._failed) > FAILED_KEPT:
-                        self._failed.popitem(last=False)
                     raise
                 del stored
             else:

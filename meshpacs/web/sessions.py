@@ -9,6 +9,8 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 
+from cachetools import FIFOCache, LRUCache
+
 from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
 from meshpacs.common.structs import Mutable, field
 from meshpacs.node.core.config import DEFAULTS
@@ -39,23 +41,17 @@ class Session(Mutable):
     confirmation: str = ""
     """The result of the last form, until a view has shown it."""
     submissions: Submissions = field(default_factory=Submissions)
-    _kept: OrderedDict[str, object] = field(default_factory=OrderedDict)
+    _kept: LRUCache[str, object] = field(default_factory=lambda: LRUCache(MAX_KEPT_VALUES))
 
     def keep(self, value: object, name: str = "") -> str:
         """Remember a value, such as a search, for URLs. Returns its name, by default a new one."""
         name = name or secrets.token_urlsafe(9)
         self._kept[name] = value
-        self._kept.move_to_end(name)
-        while len(self._kept) > MAX_KEPT_VALUES:
-            self._kept.popitem(last=False)
         return name
 
     def kept(self, name: str) -> object | None:
         """The value that was remembered under this name; None if it is forgotten."""
-        if name not in self._kept:
-            return None
-        self._kept.move_to_end(name)
-        return self._kept[name]
+        return self._kept.get(name)
 
 
 class Sessions:
@@ -115,7 +111,7 @@ class SignInDelays:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         """`clock` returns seconds."""
         self._clock = clock
-        self._failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
+        self._failures: FIFOCache[str, tuple[int, float]] = FIFOCache(MAX_SESSIONS)
         """Wrong passwords in a row, and the time of the last one."""
 
     def remaining_s(self, name: str) -> float:
@@ -131,8 +127,6 @@ class SignInDelays:
         now = self._clock()
         count, last_s = self._failures.pop(_key(name), (0, now))
         self._failures[_key(name)] = (1 if now - last_s > FORGET_S else count + 1, now)
-        while len(self._failures) > MAX_SESSIONS:
-            self._failures.popitem(last=False)
 
     def succeeded(self, name: str) -> None:
         """Forget the wrong passwords of this name."""

@@ -313,9 +313,10 @@ def test_a_rejection_is_logged_once_with_the_command_that_admits_the_caller(
 
 
 def test_the_number_of_remembered_rejections_is_limited(
-    access: AccessControl, monkeypatch: pytest.MonkeyPatch
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(access_control, "MAX_REMEMBERED", 2)
+    access = request.getfixturevalue("access")
     with structlog.testing.capture_logs() as logs:
         for number in (1, 2, 3, 1):
             access.rejection_of(REQUEST, f"198.51.100.{number}")

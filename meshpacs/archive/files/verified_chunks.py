@@ -9,12 +9,13 @@ the disk is quick. The thread's count of blocks read reveals that case.
 import os
 import sys
 import time
-from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Lock
 from typing import BinaryIO
+
+from cachetools import LRUCache
 
 from meshpacs.common.ids import Digest
 
@@ -37,7 +38,7 @@ class VerifiedChunks:
     """The verified chunks of the most recently written or read files. Threads may share it."""
 
     def __init__(self) -> None:
-        self._files: OrderedDict[Digest, tuple[int, int]] = OrderedDict()
+        self._files: LRUCache[Digest, tuple[int, int]] = LRUCache(FILES_KEPT)
         """For each content: the state of its file, and a bit for each verified chunk."""
         self._lock = Lock()
 
@@ -67,7 +68,6 @@ class VerifiedChunks:
         with self._lock:
             if root not in self._files:
                 return False
-            self._files.move_to_end(root)
             state, leaves = self._files[root]
         return bool(leaves >> index & 1) and state == _state(os.fstat(file.fileno()))
 
@@ -96,10 +96,8 @@ class VerifiedChunks:
             return
         state = _state(status)
         with self._lock:
-            before, leaves = self._files.pop(root, (state, 0))
+            before, leaves = self._files.get(root, (state, 0))
             self._files[root] = state, (leaves if before == state else 0) | verified
-            if len(self._files) > FILES_KEPT:
-                self._files.popitem(last=False)
 
     def forget(self, root: Digest) -> None:
         """Forget that this content was verified, so that its next reads are verified again."""

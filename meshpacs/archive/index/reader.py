@@ -7,10 +7,11 @@ import json
 import sqlite3
 import threading
 from bisect import bisect_left
-from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from datetime import date
 from typing import NamedTuple
+
+from cachetools import LRUCache
 
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.instance_header import header_of, unpack
@@ -448,7 +449,7 @@ class StudyStateCache:
     """A least-recently-used cache of study states (protocol 5.6)."""
 
     def __init__(self) -> None:
-        self._states: OrderedDict[str, tuple[int, HeldStudy]] = OrderedDict()
+        self._states: LRUCache[str, tuple[int, HeldStudy]] = LRUCache(STATES_KEPT)
         self._lock = threading.Lock()
 
     def get(self, con: sqlite3.Connection, study_uid: str, changed: int) -> HeldStudy:
@@ -456,7 +457,6 @@ class StudyStateCache:
         with self._lock:
             cached = self._states.get(study_uid)
             if cached is not None and cached[0] == changed:
-                self._states.move_to_end(study_uid)
                 return cached[1]
         instances = entries(con, study_uid)
         state = StudyState(study_uid, study_root(instances), len(instances))
@@ -464,8 +464,6 @@ class StudyStateCache:
         held = HeldStudy(state, to_values(patients) if len(patients) > 1 else None)
         with self._lock:
             self._states[study_uid] = (changed, held)
-            while len(self._states) > STATES_KEPT:
-                self._states.popitem(last=False)
         return held
 
 

@@ -4,12 +4,12 @@ The archive reports on the association of the request, or opens one with this no
 `scp/storage_commitment.py` receives the report.
 """
 
-from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 
 import trio
+from cachetools import FIFOCache
 
 from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.instances import InstanceReference
@@ -52,7 +52,7 @@ class CommitmentRequests:
     """The requests that this node has sent since its start."""
 
     def __init__(self) -> None:
-        self._requests: OrderedDict[str, Awaited | None] = OrderedDict()
+        self._requests: FIFOCache[str, Awaited | None] = FIFOCache(REMEMBERED)
         """Requests by Transaction UID. None when the report is no longer awaited."""
 
     @contextmanager
@@ -60,8 +60,6 @@ class CommitmentRequests:
         """Await the report of a new request. Nobody can guess its Transaction UID (PS3.5 B.2)."""
         awaited = Awaited(new_uid())
         self._requests[awaited.uid] = awaited
-        if len(self._requests) > REMEMBERED:
-            self._requests.popitem(last=False)
         try:
             yield awaited
         finally:

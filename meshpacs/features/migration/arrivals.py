@@ -1,7 +1,9 @@
 """`Arrivals`: tracks which instances of a source's study are here, erased, moved or refused."""
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from threading import Lock
+
+from cachetools import FIFOCache
 
 from meshpacs.archive.index.instance_header import Header
 from meshpacs.common import quoting
@@ -101,7 +103,8 @@ class Arrivals(Component):
     _settings: Callable[[], Settings]
 
     def __post_init__(self) -> None:
-        self._refused: dict[str, str] = {}
+        self._refused_lock = Lock()
+        self._refused: FIFOCache[str, str] = FIFOCache(MAX_MIGRATION_REFUSALS)
 
     def _erasures(self, study_uid: str) -> list[tuple[StudyNote, tuple[bytes, ...]]]:
         """Each erasure with the parts that it names; none if it is of the whole study."""
@@ -172,10 +175,8 @@ class Arrivals(Component):
             self._unreleased.add(header.study_uid)
 
     def note_refused(self, sop_uid: str, fault: MeshError) -> None:
-        self._refused[sop_uid] = str(fault)
-        with suppress(RuntimeError):  # another thread has changed it
-            if len(self._refused) > MAX_MIGRATION_REFUSALS:
-                self._refused.pop(next(iter(self._refused)), None)
+        with self._refused_lock:  # storing threads call this
+            self._refused[sop_uid] = str(fault)
 
     async def inactive(self, study_uid: str) -> str:
         """Why instances of this study have arrived and are not shown; empty if there are none."""
@@ -191,7 +192,8 @@ class Arrivals(Component):
             return ""
         title = self._settings().source
         private = self._context.config.config.private_classes
-        reasons = {refused_here(why) for uid in classes if (why := self._refused.pop(uid, ""))}
+        with self._refused_lock:
+            reasons = {refused_here(why) for uid in classes if (why := self._refused.pop(uid, ""))}
         unknown = {uid for uid in classes.values() if service_of(uid, private) is not Service.STORE}
         for caller in self._callers.all():
             if caller.title != title or caller.at_us < since_us:

@@ -7,6 +7,8 @@ all links of all nodes.
 from collections.abc import Callable, Iterable
 from math import inf
 
+from cachetools import FIFOCache
+
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.limits import MAX_MEMBERS
 from meshpacs.common.structs import Frozen, Mutable, replace
@@ -145,13 +147,11 @@ class Meters:
         """`wall` gives Unix microseconds."""
         self.wall = wall
         self.counters = Counters()
-        self._meters: dict[NodeId, Meter] = {}
+        self._meters: FIFOCache[NodeId, Meter] = FIFOCache(MAX_MEMBERS)
 
     def of(self, peer: NodeId) -> Meter:
         """This peer's meter, created if needed. Beyond the limit the oldest is removed."""
         meter = self._meters.get(peer)
         if meter is None:
-            if len(self._meters) >= MAX_MEMBERS:
-                del self._meters[next(iter(self._meters))]
             meter = self._meters[peer] = Meter()
         return meter

@@ -9,7 +9,7 @@ patients, so only the node's user can read them.
 import hashlib
 import os
 import threading
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 import trio
+from cachetools import FIFOCache
 
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.executor import ArchiveExecutor
@@ -137,7 +138,9 @@ class AuditLog:
         self._node = node
         self.may_name = may_name
         self._waiting: list[Entry] = []
-        self._recent: OrderedDict[tuple[Event, ActingUser, str, str, str], float] = OrderedDict()
+        self._recent: FIFOCache[tuple[Event, ActingUser, str, str, str], float] = FIFOCache(
+            REMEMBERED
+        )
         self._newest: tuple[int, str] | None = None
         """Number and digest of the last line; None: the files must be read."""
         self._writing = threading.Lock()
@@ -173,8 +176,6 @@ class AuditLog:
             now_s = trio.current_time()
             known_s = self._recent.pop(key, -SAME_ACCESS_S)
             self._recent[key] = now_s
-            if len(self._recent) > REMEMBERED:
-                self._recent.popitem(last=False)
             if now_s - known_s < SAME_ACCESS_S:
                 return
         at_us = at_us or int(datetime.now(UTC).timestamp() * 1_000_000)

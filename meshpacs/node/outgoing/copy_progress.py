@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import trio
+from cachetools import FIFOCache
 
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MIB
@@ -39,7 +40,7 @@ class _Sample(Mutable):
 
 class CopyProgress:
     def __init__(self) -> None:
-        self.unfinished: dict[tuple[NodeId, str], int] = {}
+        self.unfinished: FIFOCache[tuple[NodeId, str], int] = FIFOCache(MAX_COPIES)
         """By holder and study UID, the bytes that were sent of a copy that has no lease yet."""
         self._samples: deque[_Sample] = deque(maxlen=MAX_SAMPLES)
         self._links = 0
@@ -65,8 +66,6 @@ class CopyProgress:
         """
         copy = holder, study_uid
         self.unfinished[copy] = self.unfinished.pop(copy, 0) + size_bytes
-        if len(self.unfinished) > MAX_COPIES:
-            del self.unfinished[next(iter(self.unfinished))]
         now_s = trio.current_time()
         if self._since_s is None:
             self._since_s = now_s

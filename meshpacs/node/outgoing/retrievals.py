@@ -1,12 +1,13 @@
 """`Retrievals`: fetches, retrieves and exports studies of the whole mesh."""
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 
 import trio
+from cachetools import FIFOCache
 
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.instances import InstanceEntry
@@ -60,9 +61,9 @@ class Retrievals:
         self.find_issuers = find_issuers
         self._metadata = MetadataFinder(finder.context, local_studies, checks, fetcher)
         self._entry_cache = EntryCache(finder.context.executor)
-        self._viewed: OrderedDict[Selection, Selection] = OrderedDict()
+        self._viewed: FIFOCache[Selection, Selection] = FIFOCache(VIEWED_SERIES)
         """The first instance that a viewer has requested of each series of another clinic."""
-        self._orders: OrderedDict[str, Sequence[str]] = OrderedDict()
+        self._orders: FIFOCache[str, Sequence[str]] = FIFOCache(ORDERED_STUDIES)
         self._first_images: deque[Selection] = deque(maxlen=ORDERED_STUDIES)
         """Images that a page shows first, until it requests their metadata."""
 
@@ -328,9 +329,6 @@ class Retrievals:
             MeshError: as for `retrieve`.
         """
         self._orders[study_uid] = order
-        self._orders.move_to_end(study_uid)
-        if len(self._orders) > ORDERED_STUDIES:
-            self._orders.popitem(last=False)
         if first is None:
             return
         series, instances = (frozenset({uid}) for uid in first)
@@ -357,8 +355,6 @@ class Retrievals:
         """
         series = Selection(selection.study_uid, selection.series)
         first = self._viewed.setdefault(series, selection)
-        if len(self._viewed) > VIEWED_SERIES:
-            self._viewed.popitem(last=False)
         return first != selection
 
     async def find_metadata(

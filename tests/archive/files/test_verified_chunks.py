@@ -138,10 +138,15 @@ def test_a_check_verifies_what_was_verified_before(archive: Archive, memory: Mem
     assert memory.verified == 2
 
 
-def test_only_the_files_that_were_read_last_are_remembered(
-    archive: Archive, memory: Memory, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def two_files_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(verified_leaves, "FILES_KEPT", 2)
+
+
+@pytest.mark.usefixtures("two_files_kept")
+def test_only_the_files_that_were_read_last_are_remembered(
+    archive: Archive, memory: Memory
+) -> None:
     for number in (1, 2, 3):
         take(archive, instance(f"1.{number}"))
     first, second, third = archive.study_entries("1.2.3.1")

@@ -253,9 +253,10 @@ def test_a_studys_state_is_cached_until_the_study_changes(archive: Archive) -> N
 
 
 def test_the_cache_of_study_states_is_limited(
-    archive: Archive, monkeypatch: pytest.MonkeyPatch
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshpacs.archive.index.reader.STATES_KEPT", 2)
+    archive = request.getfixturevalue("archive")
     for i in range(4):
         put(archive, i, study=f"1.{i}", series=f"1.{i}.1")
     assert len(found(archive, {"PatientName": ""})) == 4

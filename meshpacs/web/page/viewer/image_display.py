@@ -6,12 +6,12 @@ to an address that only names the request.
 
 import re
 import secrets
-from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from urllib.parse import quote, urlencode
 
+from cachetools import FIFOCache
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -56,7 +56,7 @@ class ImageDisplay(Views):
     def __init__(self, writer: PageWriter) -> None:
         super().__init__(writer)
         self._patients = writer.node.patients
-        self._asked: OrderedDict[str, Asked] = OrderedDict()
+        self._asked: FIFOCache[str, Asked] = FIFOCache(MAX_KEPT_VALUES)
         """The recent requests, which are kept because the user may have to sign in first."""
 
     @get("/IHEInvokeImageDisplay", role=None)
@@ -88,8 +88,6 @@ class ImageDisplay(Views):
     def _remembered(self, request: Request, asked: Asked) -> Response:
         name = secrets.token_urlsafe(9)
         self._asked[name] = asked
-        while len(self._asked) > MAX_KEPT_VALUES:
-            self._asked.popitem(last=False)
         return redirect(request, f"/display/{name}")
 
     @get("/display/{name}")
