@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 import trio
+from msgspec.structs import asdict
 
 from meshpacs.common import addresses, quoting
 from meshpacs.common.disk import locked, write_durably
@@ -185,13 +186,11 @@ def _explained(message: str) -> str:
 
 def write_ae_registry(file: Path, entries: Iterable[RemoteAe]) -> None:
     """Replace the file by one with these entries."""
-    text = [FILE_HEADER]
-    for entry in sorted(entries, key=lambda entry: (entry.title, entry.host)):
-        text.append("\n[[ae]]\n")
-        for name in entry.__struct_fields__:
-            value = msgspec.json.encode(getattr(entry, name)).decode()
-            text.append(f"{name} = {value}\n")
-    write_durably(file, "".join(text).encode())
+    import tomlkit  # late: a node mostly only reads the file
+
+    ordered = sorted(entries, key=lambda entry: (entry.title, entry.host))
+    tables = "".join(f"\n[[ae]]\n{tomlkit.dumps(asdict(entry))}" for entry in ordered)
+    write_durably(file, (FILE_HEADER + tables).encode())
 
 
 def add_ae(

@@ -1,17 +1,13 @@
 """`change_settings`: changes values in `config.toml`, and keeps its comments and order."""
 
-import re
-import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from meshpacs.common.disk import disk_faults, locked, write_durably
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Frozen
 from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.node.core import config_file
 from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_example, shown_value
@@ -30,9 +26,6 @@ Prepare = Callable[[Config], None]
 
 It may refuse the change by raising a `MeshError`.
 """
-
-_STRING = r'"""[\s\S]*?"""|' + r"'''[\s\S]*?'''|" + r'"(?:[^"\\]|\\.)*"|' + r"'[^']*'"
-_TOKEN = re.compile(rf"{_STRING}|(?P<comment>[ \t]*#.*)")
 
 
 def change_settings(
@@ -109,10 +102,14 @@ def _note_vital_settings(file: Path, config: Config) -> None:
 def remove_setting(file: Path, key: str, comment: str) -> None:
     """Remove the lines of a key, if the file has any, and the `comment` that was written for it."""
     with disk_faults(file), locked(file):
-        lines = read_text(file).split("\n")
-        if old := next((found for found in _statements(lines) if found.key == key), None):
-            del lines[old.start : old.end]
-            write_durably(file.resolve(), "\n".join(lines).replace(comment, "").encode())
+        text = read_text(file)
+        table, _, name = key.partition(".")
+        written = parse_toml(text, file.name).get(table)
+        if isinstance(written, dict) and name in written:
+            from meshpacs.node.core.config_editor import without_setting
+
+            text = without_setting(text, table, name)
+            write_durably(file.resolve(), text.replace(comment, "").encode())
 
 
 def written_policy(text: str, file: str) -> object:
@@ -181,8 +178,10 @@ def _with_values(
     """The file's text with these values set.
 
     Raises:
-        LocalFault: it is not TOML, or has a table in braces that would have to change.
+        LocalFault: it is not TOML, or a value has a control character.
     """
+    from meshpacs.node.core.config_editor import with_settings
+
     tree = parse_toml(text, file)
     if "copies" not in tree and any(key.startswith("copies.") for key in values):
         values = {"copies.least": 0, **values}  # a new table alone would switch replication on
@@ -191,79 +190,4 @@ def _with_values(
             raise LocalFault("{file}: {key} has a control character.", "Type it again.").format(
                 file=file, key=key
             )
-        text = _with_value(text, key, value, names)
-        try:
-            tomllib.loads(text)
-        except tomllib.TOMLDecodeError as error:
-            table = key.partition(".")[0]
-            raise LocalFault(
-                "{file}: {key} cannot be changed, as the table {table} is written in braces.",
-                "Edit the file, or write its keys below a line [{table}].",
-            ).format(file=file, key=key, table=table) from error
-    return text
-
-
-class _Statement(Frozen):
-    """A key with its value, or a table's header."""
-
-    start: int
-    end: int
-    """The statement spans the lines from `start` to `end`."""
-    table: str
-    key: str
-    """The key with its table; empty for a header."""
-
-
-def _with_value(text: str, key: str, value: Value, names: Mapping[NodeId, str]) -> str:
-    lines = text.removesuffix("\n").split("\n")
-    statements = list(_statements(lines))
-    setting = SETTINGS[config_file.field_of(key, "")]
-    if old := next((statement for statement in statements if statement.key == key), None):
-        name, _, written = "\n".join(lines[old.start : old.end]).partition("=")
-        comments = [token["comment"] for token in _TOKEN.finditer(written) if token["comment"]]
-        comments = [text for text in comments if not text.startswith(config_file.NAMES_COMMENT)]
-        # Comments between the lines of a list move above it, and so does one that names displace.
-        after = config_file.names_comment(value, names)
-        if not after and comments and written.endswith(comments[-1]):
-            after = comments.pop()
-        lines[old.start : old.end] = [
-            *(comment.lstrip() for comment in comments),
-            f"{name}= {config_file.toml_value(value)}{after}",
-        ]
-        return "\n".join(lines) + "\n"
-    new = config_file.setting_lines(setting, value, names)
-    dotted = [
-        statement
-        for statement in statements
-        if not statement.table and statement.key.startswith(f"{setting.table}.")
-    ]
-    in_table = [statement for statement in statements if statement.table == setting.table]
-    if dotted:
-        at = dotted[-1].end
-        new[-1] = f"{setting.table}.{new[-1]}"
-    elif in_table or not setting.table:
-        at = in_table[-1].end if in_table else 0
-    else:
-        at = len(lines)
-        new = ["", f"[{setting.table}]", *new]
-    lines[at:at] = new
-    return "\n".join(lines) + "\n"
-
-
-def _statements(lines: list[str]) -> Iterator[_Statement]:
-    """The statements of a TOML text. Each ends with the first line that makes it valid."""
-    table = ""
-    start = 0
-    for end in range(1, len(lines) + 1):
-        try:
-            tree: Any = tomllib.loads("\n".join(lines[start:end]))
-        except tomllib.TOMLDecodeError:
-            continue
-        if tree and lines[start].lstrip().startswith("["):
-            table = next(iter(tree))
-            yield _Statement(start, end, table, "")
-        elif tree:
-            (written,) = tomllib.loads(lines[start].partition("=")[0] + "= 0").items()
-            names = [written[0], *(written[1] or ())]
-            yield _Statement(start, end, table, ".".join(filter(None, (table, *names))))
-        start = end
+    return with_settings(text, values, names)

@@ -276,17 +276,19 @@ def default_toml(config: Config, clinics: Mapping[NodeId, str] | None = None) ->
         if setting.table != table:
             table = setting.table
             lines += ["", f"[{table}]"]
-        lines += setting_lines(setting, getattr(config, field), clinics or {})
+        value = getattr(config, field)
+        lines += setting_comments(setting, value)
+        lines.append(f"{setting.name} = {toml_value(value)}{names_comment(value, clinics or {})}")
     return "\n".join(lines) + "\n"
 
 
-def setting_lines(setting: Setting, value: Value, clinics: Mapping[NodeId, str]) -> list[str]:
-    """The comment of a setting, and the line with its value."""
+def setting_comments(setting: Setting, value: Value) -> list[str]:
+    """The lines of the comment above a setting."""
     comment = setting.comment + (" Takes effect at the next start." if setting.restart else "")
     lines = [f"# {line}" for line in textwrap.wrap(comment, 98, break_on_hyphens=False)]
     if value in ("", ()):
         lines.append(f"# Example: {setting.example}")
-    return [*lines, f"{setting.name} = {toml_value(value)}{names_comment(value, clinics)}"]
+    return lines
 
 
 def _label(entry: Value, clinics: Mapping[NodeId, str]) -> str:
@@ -314,9 +316,7 @@ def with_names(value: Value, clinics: Mapping[NodeId, str]) -> Value:
 
 def toml_value(value: Value) -> str:
     """Write the value of a setting in TOML."""
-    if isinstance(value, tuple):
-        return f"[{', '.join(map(toml_value, value))}]"
-    if isinstance(value, float):
-        return f"{value:.15g}"
-    # Booleans, integers and printable text are the same in JSON.
-    return msgspec.json.encode(value).decode()
+    import tomlkit  # late: reading the file does not need it
+
+    # Without ".0", and without the noise of a calculation.
+    return f"{value:.15g}" if isinstance(value, float) else tomlkit.item(value).as_string()

@@ -3,8 +3,9 @@
 import pytest
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import NodeId, short
 from meshpacs.node.core.config import SETTINGS, Config
-from meshpacs.node.core.config_change import change_settings, typed_value
+from meshpacs.node.core.config_change import change_settings, remove_setting, typed_value
 from meshpacs.node.core.config_file import default_toml, load_config
 from meshpacs.node.core.pending_changes import pending_changes
 
@@ -96,10 +97,48 @@ def test_a_value_of_the_wrong_type_gets_an_example(key, remedy):
     assert refused.value.mend.startswith(remedy)
 
 
-def test_a_table_in_braces_is_left_to_the_administrator(file):
-    file.write_text('name = "North"\nlog = { level = "info" }\n', encoding="utf-8")
-    with pytest.raises(LocalFault, match="in braces"):
+def test_a_table_in_braces_is_changed_and_keeps_its_comments(file):
+    file.write_text('name = "North"\nlog = { level = "info" }  # ours\n', encoding="utf-8")
+    change_settings(file, {"log.format": "json", "log.level": "debug"})
+    assert load_config(file) == Config("North", log_format="json", log_level="debug")
+    assert file.read_text(encoding="utf-8").endswith("}  # ours\n")
+
+
+def test_a_value_in_place_of_a_table_is_refused(file):
+    file.write_text('name = "North"\nlog = 5\n', encoding="utf-8")
+    with pytest.raises(LocalFault, match="log"):
         change_settings(file, {"log.format": "json"})
+
+
+def test_a_new_key_stands_above_the_comment_of_the_next_table(file):
+    end = "\n# Eva reads these.\n[notify]\n"
+    file.write_text(f'name = "North"\n[log]\nlevel = "info"\n{end}', encoding="utf-8")
+    change_settings(file, {"log.format": "json"})
+    assert file.read_text(encoding="utf-8").endswith(f'\nformat = "json"\n{end}')
+
+
+def test_the_names_of_clinics_follow_their_ids_and_displace_no_comment(file):
+    south, east = NodeId(b"s" * 32), NodeId(b"e" * 32)
+    file.write_text('name = "North"\n[copies]\nmembers = []  # ask Eva\n', encoding="utf-8")
+    for node in (south, east):
+        values = {"copies.members": (node.hex(),)}
+        change_settings(file, values, clinics={south: "South", east: "East"})
+    assert file.read_text(encoding="utf-8").splitlines()[2:] == [
+        "# ask Eva",
+        f'members = ["{east.hex()}"]  # ids of East ({short(east)})',
+    ]
+
+
+@pytest.mark.parametrize(
+    "written",
+    ["[backup]\nencrypt = false\n", "backup.encrypt = false\n", "backup = { encrypt = false }\n"],
+)
+def test_a_key_is_removed_however_it_is_written(file, written):
+    file.write_text(f'# Ours.\nname = "North"\n{written}\n# Why.\n[log]\n', encoding="utf-8")
+    remove_setting(file, "backup.encrypt", "# Old.\n")
+    text = file.read_text(encoding="utf-8")
+    assert "encrypt" not in text
+    assert ("# Ours." in text, "# Why." in text, load_config(file)) == (True, True, Config("North"))
 
 
 def test_a_mistake_in_a_file_from_windows_can_be_corrected(file):
