@@ -1,4 +1,4 @@
-"""Updates the web page's libraries from their npm packages: image decoders, and idiomorph.
+"""Updates the web page's libraries from their npm packages: image decoders, idiomorph, zip.js.
 
     python scripts/update_codecs.py        needs npm
 
@@ -34,6 +34,7 @@ FILES = {
     },
     "jpeg-lossless-decoder-js@2.1.2": {"release/lossless-min.js": "images/codecs/jpeg-lossless.js"},
     "idiomorph@0.8.0": {"dist/idiomorph.min.js": "vendor/idiomorph.js"},
+    "@zip.js/zip.js@2.25.1": {"dist/zip-core-external.min.js": "vendor/zip.js"},
 }
 """By package: file in the package, and its name here."""
 

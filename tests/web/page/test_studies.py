@@ -6,7 +6,7 @@ import zipfile
 
 import pytest
 
-from meshpacs.common.limits import MAX_HEADER_BYTES
+from meshpacs.common.limits import MAX_HEADER_BYTES, MAX_ZIP_DIRECTORY_BYTES
 from tests.archive.file_import.test_importer import directory
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.stored_files import changed
@@ -132,6 +132,16 @@ def test_a_zip_bomb_is_refused_as_by_an_import(nodes, open_page, tmp_path):
     page.locator("input[multiple]").set_input_files([tmp_path / "bomb.zip", tmp_path / "liar.zip"])
     page.get_by_text("bomb.zip: 1: It would expand more than 200 times").wait_for()
     page.get_by_text("liar.zip: 1: This file is damaged.").wait_for()
+
+
+def test_a_zip_file_with_too_large_a_directory_is_not_read(nodes, open_page, tmp_path):
+    with zipfile.ZipFile(tmp_path / "long.zip", "w") as file:
+        for number in range(MAX_ZIP_DIRECTORY_BYTES // 60_000 + 1):
+            file.writestr(f"{number}.txt", b"")
+            file.getinfo(f"{number}.txt").comment = bytes(60_000)
+    page = open_page(nodes[0], "/upload", role="staff")
+    page.locator("input[multiple]").set_input_files(tmp_path / "long.zip")
+    page.get_by_text("long.zip: The zip file cannot be read here").wait_for()
 
 
 def _zip_with_damage(method):

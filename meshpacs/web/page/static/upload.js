@@ -2,7 +2,7 @@
 
 import { post, sendWith } from "./forms.js";
 import { ask, Refusal } from "./node_requests.js";
-import { DamagedMember, members, unpack, ZipBomb } from "./zip.js";
+import { DamagedMember, members, ZipBomb } from "./zip_members.js";
 
 const drop = document.getElementById("drop");
 const state = document.getElementById("state");
@@ -66,9 +66,8 @@ async function collect(entry, files) {
 async function filesIn(name, open) {
   if (!/\.zip$/i.test(name)) return [[name, open]];
   try {
-    const zip = await open();
-    const found = await members(zip, limits);
-    return found.map((member) => [`${name}: ${member.name}`, () => unpack(zip, member, limits).catch(refuseZip)]);
+    const found = await members(await open(), limits);
+    return found.map((member) => [`${name}: ${member.name}`, () => member.unpack().catch(refuseZip)]);
   } catch (error) {
     return [[name, () => refuseZip(error)]];
   }
