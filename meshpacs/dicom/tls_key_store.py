@@ -276,9 +276,9 @@ class TlsCredentials(Frozen):
         known = self.trusted.get(title)
         if known is None:
             return True
-        return x509_certificates.is_trusted(
-            x509_certificates.read_certificates(certificate, "the peer's certificate")[0], known
-        )
+        pem = ssl.DER_cert_to_PEM_cert(certificate).encode()  # its fields may quote another PEM
+        own = x509_certificates.read_certificates(pem, "the peer's certificate")[0]
+        return x509_certificates.is_trusted(own, known)
 
 
 def read_credentials(home: Home) -> TlsCredentials | None:

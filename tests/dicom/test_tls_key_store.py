@@ -11,7 +11,9 @@ import pytest
 import structlog.testing
 import trio
 import trio.testing
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import DAY_S
@@ -261,3 +263,16 @@ def test_clients_of_dicomweb_need_no_certificate(files: TlsFiles) -> None:
     credentials = credentials_of(files.home)
     assert credentials.web_context.verify_mode is ssl.CERT_NONE
     assert credentials.server_context.verify_mode is ssl.CERT_REQUIRED
+
+
+def test_a_peer_is_judged_by_its_own_certificate_and_not_by_one_quoted_in_it(
+    files: TlsFiles,
+) -> None:
+    ct1 = read_certificates(files.ct1.chain.read_bytes(), "ct1")[0]
+    key = ec.generate_private_key(ec.SECP256R1())
+    quoted = x509.UnrecognizedExtension(x509.ObjectIdentifier("2.25.1"), certificates.as_pem([ct1]))
+    builder = certificates._builder(ct1.subject, ct1.subject, key.public_key(), 1)
+    other = builder.add_extension(quoted, critical=False).sign(key, hashes.SHA256())
+    fits = credentials_of(files.home).certificate_fits
+    assert fits("CT1", ct1.public_bytes(serialization.Encoding.DER))
+    assert not fits("CT1", other.public_bytes(serialization.Encoding.DER))
