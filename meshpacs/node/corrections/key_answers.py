@@ -55,10 +55,8 @@ class KeyAnswers(Component):
 
     async def _may_read(self, peer: NodeId, study_uid: str) -> bool:
         """Whether a member may read the study here, which must have its corrected patient."""
-        if await self._requests.is_absent(
-            study_uid
-        ):  # the gate would leave the decision to the holders
-            return False
+        if await self._requests.is_absent(study_uid):
+            return False  # the gate would leave the decision to the holders
         await self._corrections.apply_to_study(study_uid)
         try:
             await self._gate.open(OtherMember(peer), study_uid, None)

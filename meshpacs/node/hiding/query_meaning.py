@@ -6,9 +6,7 @@ from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component, replace
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.hiding import hidden_queries
-from meshpacs.node.hiding.name_exchange import (
-    GROUPS,
-)
+from meshpacs.node.hiding.name_exchange import GROUPS
 from meshpacs.node.readers.grants import Grants
 from meshpacs.query.naming import BIRTH_DATE
 from meshpacs.query.query import Query, QueryRefused

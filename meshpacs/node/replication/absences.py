@@ -152,9 +152,8 @@ class Absences(Component):
             node: coverage_of(node, stated, answers, confirmations, attendance, now_s)
             for node, attendance in attendances.items()
         }
-        if (
-            self._attendances.is_clock_wrong()
-        ):  # nobody is known to be still off, so no clean stop is believed
+        if self._attendances.is_clock_wrong():
+            # Nobody is known to be still off, so no clean stop is believed.
             for node, coverage in coverages.items():
                 coverages[node] = replace(coverage, since_s=max(1, stated[node].made_s))
         for node, coverage in coverages.items():

@@ -5,9 +5,7 @@ from collections.abc import Callable
 from meshpacs.common.ids import HOUR_S, NodeId
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Component
-from meshpacs.mesh.replication.coverage import (
-    is_stop_believed,
-)
+from meshpacs.mesh.replication.coverage import is_stop_believed
 from meshpacs.mesh.replication.presence import ALWAYS, Attendance, unpack_hours
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.replication.replication_state import ReplicationState
