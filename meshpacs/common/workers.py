@@ -16,6 +16,7 @@ from typing import TypeVarTuple
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import MeshError, Unavailable, fault_within
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
@@ -30,11 +31,8 @@ UNTIL_WOKEN = inf
 RETRY = object()
 """A step returns this if it must be repeated without a fault, as when a member has not answered."""
 
-RETRY_S = 2.0, 60.0
-"""The first and the longest pause of the back-off.
-
-The first is never longer than the worker's usual pause.
-"""
+RETRY_S = Backoff(2.0, 60.0)
+"""The pauses after failed steps. The first is never longer than the worker's usual pause."""
 
 LEAST_PAUSE_S = 0.5
 """Minimum seconds between two steps after a fault, even if the worker is woken.
@@ -113,7 +111,7 @@ class Worker:
         pause_s: float,
         *,
         delay_s: float = 0,
-        retry_s: tuple[float, float] | None = None,
+        retry_s: Backoff[float] | None = None,
         prepare: Step | None = None,
         on_stop: Step | None = None,
         stop_s: float = STOP_S,
@@ -142,7 +140,7 @@ class Worker:
         self._pause_s = pause_s
         self._delay_s = delay_s
         self._stop_s = stop_s
-        self._retry_s = retry_s or (min(pause_s, RETRY_S[0]), RETRY_S[1])
+        self._retry_s = retry_s or Backoff(min(pause_s, RETRY_S.first), RETRY_S.longest)
         self._own_event = own_event
         self._fatal = fatal
         self._nursery: trio.Nursery | None = None
@@ -206,7 +204,7 @@ class Worker:
 
     async def _repeat(self) -> None:
         pause_s = self._delay_s
-        retry_s, longest_s = self._retry_s
+        repeats = 0
         while True:
             least_s = trio.current_time() + min(pause_s, LEAST_PAUSE_S)
             with trio.move_on_after(pause_s):
@@ -220,10 +218,11 @@ class Worker:
             result = await self._attempt(self._step_once)
             stepped.set()
             if result is RETRY:
-                pause_s, retry_s = retry_s, min(2 * retry_s, longest_s)
+                pause_s = self._retry_s.pause(repeats)
+                repeats += 1
             else:
                 pause_s = max(result, 0) if isinstance(result, float) else self._pause_s
-                retry_s = self._retry_s[0]
+                repeats = 0
 
     async def _step_once(self) -> object:
         if self._prepare is not None:

@@ -19,6 +19,7 @@ import msgspec
 import trio
 
 from meshpacs.archive.executor import ArchiveExecutor
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.ids import SECOND, Digest, Micros
@@ -34,11 +35,8 @@ from meshpacs.common.phrases import from_stored, to_stored
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.node.core.sqlite_store import SqliteStore
 
-RETRY_LEAST_US = 60 * SECOND
-"""Wait after the first failed attempt to deliver a report. Doubles with each attempt."""
-
-MAX_RETRY_US = 3600 * SECOND
-"""Longest wait between two attempts, for a modality that was off for the night."""
+RETRY_US = Backoff(60 * SECOND, 3600 * SECOND)
+"""Waits between attempts to deliver a report. The longest is for a modality that is off."""
 
 GIVE_UP_US = 24 * 3600 * SECOND
 """Time from the request to the last attempt."""
@@ -349,8 +347,7 @@ def retry_at(attempts: int, asked_us: Micros, now: Micros) -> Micros | None:
     last = asked_us + GIVE_UP_US
     if now >= last:
         return None
-    wait = RETRY_LEAST_US << min(attempts - 1, 16)
-    return min(now + min(wait, MAX_RETRY_US), last)
+    return min(now + RETRY_US.pause(attempts - 1), last)
 
 
 def _transaction(row: Sequence[Any]) -> CommitmentTransaction:

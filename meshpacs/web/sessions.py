@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from cachetools import FIFOCache, LRUCache
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
 from meshpacs.common.structs import Mutable, field
 from meshpacs.node.core.config import DEFAULTS
@@ -24,7 +25,7 @@ LONGEST_S = 12 * 3600.0
 FREE_ATTEMPTS = 3
 """Wrong passwords in a row without a delay."""
 
-LONGEST_DELAY_S = 300.0
+DELAY_S = Backoff(2.0, 300.0)
 
 FORGET_S = 3600.0
 """Wrong passwords are forgotten after this time."""
@@ -119,8 +120,7 @@ class SignInDelays:
         count, last_s = self._failures.get(_key(name), (0, 0.0))
         if count < FREE_ATTEMPTS:
             return 0.0
-        delay = min(2.0 ** min(count - FREE_ATTEMPTS + 1, 20), LONGEST_DELAY_S)
-        return max(0.0, last_s + delay - self._clock())
+        return max(0.0, last_s + DELAY_S.pause(count - FREE_ATTEMPTS) - self._clock())
 
     def failed(self, name: str) -> None:
         """Count a wrong password."""

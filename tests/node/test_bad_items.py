@@ -15,6 +15,7 @@ from meshpacs.archive.s3 import client
 from meshpacs.archive.s3.encryption import ObjectId
 from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.common import disk
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.disk import BucketUnavailable
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.instances import LeafDigests
@@ -177,7 +178,7 @@ async def site(tmp_path, place, monkeypatch):
     monkeypatch.setattr(service, "CACHE_YIELDS_BYTES", 0)
     monkeypatch.setattr(client, "ATTEMPTS", 1)
     monkeypatch.setattr(disk_export, "is_on_own_disk", lambda *_: False)
-    monkeypatch.setattr(work, "RETRY_S", (0.02, 0.02))
+    monkeypatch.setattr(work, "RETRY_S", Backoff(0.02, 0.02))
     monkeypatch.setattr(work, "POLL_S", 0.02)
     monkeypatch.setattr(scrubbing.Scrubbing, "check_due", scrubbing.Scrubbing.check_next, False)
     monkeypatch.setattr(scrubbing.Scrubbing, "check_next", lambda _: trio.sleep_forever())

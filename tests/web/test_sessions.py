@@ -1,7 +1,7 @@
 """Sessions end after idle minutes, and wrong passwords are delayed."""
 
 from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
-from meshpacs.web.sessions import FREE_ATTEMPTS, IDLE_S, LONGEST_DELAY_S, Sessions, SignInDelays
+from meshpacs.web.sessions import DELAY_S, FREE_ATTEMPTS, IDLE_S, Sessions, SignInDelays
 
 
 class Clock:
@@ -50,10 +50,10 @@ def test_delays_after_wrong_passwords_grow_for_each_name():
         delays.failed("Anna ")
         waits.append(delays.remaining_s("anna"))
     assert waits[: FREE_ATTEMPTS + 3] == [0.0] * (FREE_ATTEMPTS - 1) + [2.0, 4.0, 8.0, 16.0]
-    assert waits[-1] == LONGEST_DELAY_S
+    assert waits[-1] == DELAY_S.longest
     assert delays.remaining_s("ben") == 0
     clock.now += 10
-    assert delays.remaining_s("anna") == LONGEST_DELAY_S - 10
+    assert delays.remaining_s("anna") == DELAY_S.longest - 10
     delays.succeeded("ANNA")
     assert delays.remaining_s("anna") == 0
 

@@ -12,6 +12,7 @@ from meshpacs.archive.index.search import START, Position
 from meshpacs.archive.index.stored_corrections import SCOPES, Correction
 from meshpacs.archive.versions.corrected_version import PATIENT_TAGS
 from meshpacs.common.acting_user import ActingUser, act_for
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.instances import InstanceEntry
@@ -41,8 +42,8 @@ ROUNDS = 5
 CONTINUATIONS = 100
 """The same limit for the study's first sender, such as an MR that sends series by series."""
 
-RETRY_S = 1.0, 60.0
-"""The first and the longest pause of a rule after a failure. Untried studies wait the first."""
+RETRY_S = Backoff(1.0, 60.0)
+"""The pauses of a rule after failures. Untried studies wait the first."""
 
 STUDY_RETRY_US = 120 * SECOND
 """The longest pause of a study that has failed."""
@@ -130,7 +131,7 @@ class RuleSender(Component):
         self._started_us = self._context.clock.wall()
         self._turn: trio.CancelScope | None = None
         self._next_s = self._failed_s = self._paused_until_s = -inf
-        self._pause_s = RETRY_S[0]
+        self._pause_s = RETRY_S.first
         self._dismissals = 0
         self._echoes = Echoes()
         self._is_stopped = False
@@ -181,7 +182,7 @@ class RuleSender(Component):
             return "", inf
         uid, paused_until_us = found
         if paused_until_us is None:
-            return uid, self._failed_s + RETRY_S[0] - trio.current_time()
+            return uid, self._failed_s + RETRY_S.first - trio.current_time()
         own_s = (paused_until_us - self._context.clock.wall()) / SECOND
         return uid, max(own_s, self._paused_until_s - trio.current_time())
 
@@ -341,7 +342,7 @@ class RuleSender(Component):
         except* Exception as errors:  # noqa: BLE001 - no study may hold up the others
             self._failed_s = trio.current_time()
             self._paused_until_s = self._failed_s + self._pause_s
-            self._pause_s = min(2 * self._pause_s, RETRY_S[1])
+            self._pause_s = RETRY_S.after(self._pause_s)
             if study := await store.study(rule, uid):
                 verdict = self._failed(study, fault_of(errors))
                 await store.set_states(rule, [(uid, study.changes, verdict)], clock.wall())
@@ -409,7 +410,7 @@ class RuleSender(Component):
         await destinations.send(round_, page)
         self._echoes.note_sent(study, began_us=began_us, ended_us=context.clock.wall())
         self.cause = ""
-        self._pause_s = RETRY_S[0]
+        self._pause_s = RETRY_S.first
 
     def _failed(self, study: Study, fault: MeshError) -> Verdict:
         """Let a study pause for longer than its rule, so that the next attempt is another's."""
@@ -477,7 +478,7 @@ class RuleSender(Component):
 
         await self._store.change(self.rule, study_uids, change)
         self._failed_s = self._paused_until_s = -inf
-        self._pause_s = RETRY_S[0]
+        self._pause_s = RETRY_S.first
         self.wake()
 
     async def dismiss(self, study_uid: str) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import trio
 
 from meshpacs.archive.writers.instance_writer import Admit
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.ids import SECOND
 from meshpacs.common.instances import InstanceEntry
@@ -100,7 +101,7 @@ class Migration:
         context.events.deleted.add(self._note_deleted)
         context.events.parts_erased.add(self._note_erased)
         self._worker = Worker(
-            "migration", self._work_until_changed, RESTART_S, retry_s=(RESTART_S, RESTART_S),
+            "migration", self._work_until_changed, RESTART_S, retry_s=Backoff(RESTART_S, RESTART_S),
             prepare=self._count_failed, own_event="migration_waits",
         )  # fmt: skip
         self._releases = Worker("migration_releases", self._tell_replication, RESTART_S)

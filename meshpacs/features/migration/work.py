@@ -10,6 +10,7 @@ from typing import TypeVar
 import trio
 
 from meshpacs.archive.disk_monitor import LOW_DISK_BYTES
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import MeshError, Unavailable, ungrouped
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Mutable
@@ -27,8 +28,8 @@ from meshpacs.node.core.context import NodeContext
 
 T = TypeVar("T")
 
-RETRY_S = (1.0, 60.0)
-"""The first and the longest pause while the source does not answer."""
+RETRY_S = Backoff(1.0, 60.0)
+"""The pauses while the source does not answer."""
 
 POLL_S = 0.5
 """Poll interval in seconds for the next study, and for the allowed hours."""
@@ -184,7 +185,7 @@ class Work(Component):
 
     async def _patiently(self, work: Callable[[], Awaitable[T]]) -> T:
         """Repeat work until it succeeds, and show its error meanwhile."""
-        pause_s = RETRY_S[0]
+        pause_s = RETRY_S.first
         cause = ""
         while True:
             try:
@@ -196,7 +197,7 @@ class Work(Component):
                     log.warning("migration_waits", cause=type(fault).__name__)
                 self.obstacle = cause = str(fault)
                 await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, RETRY_S[1])
+                pause_s = RETRY_S.after(pause_s)
             else:
                 if cause:
                     self.obstacle = ""

@@ -13,6 +13,7 @@ from contextlib import AsyncExitStack, suppress
 import trio
 
 from meshpacs.archive.writers.staging import ReceivedLeaf, WrongLeaf
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import PeerFault, Refused, Unavailable, ungrouped
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import DIGEST_BYTES, InstanceEntry, is_leaf
@@ -39,10 +40,8 @@ from meshpacs.mesh.transport.link import MemberBusy
 RETURN_S = 60.0
 """Seconds that a user's fetch waits for a holder that was lost, or for its busy relay."""
 
-FIRST_PAUSE_S = 0.5
-"""Seconds until a lost holder is dialled again. Doubled each time."""
-
-LONGEST_PAUSE_S = 4.0
+REDIAL_S = Backoff(0.5, 4.0)
+"""Seconds until a lost holder is dialled again."""
 
 STALE_S = IDLE_S / 4
 """Seconds after which an idle link is not used again, such as that to a spared holder.
@@ -209,13 +208,13 @@ class HolderSessions:
     async def run(self, holder: NodeId) -> None:
         """Request from one holder until it is given up or this is cancelled."""
         until_s = trio.current_time()
-        pause_s = FIRST_PAUSE_S
+        pause_s = REDIAL_S.first
         sent = -1
         while True:
             why, may_return = await self._request(holder)
             if self.bytes[holder] > sent:
                 until_s = trio.current_time() + self._return_s
-                pause_s = FIRST_PAUSE_S
+                pause_s = REDIAL_S.first
                 sent = self.bytes[holder]
             if holder in self.busy:
                 until_s = trio.current_time() + self._return_s
@@ -224,7 +223,7 @@ class HolderSessions:
             self.awaited[holder] = why
             self._note_change()
             await trio.sleep(pause_s)
-            pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+            pause_s = REDIAL_S.after(pause_s)
         self.awaited.pop(holder, None)
         self.busy.discard(holder)
         log.info("holder_lost", holder=short(holder), bytes=self.bytes[holder], cause=why)

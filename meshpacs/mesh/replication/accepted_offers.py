@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_ACCEPTED_PER_MEMBER
 from meshpacs.common.structs import Frozen, replace
@@ -17,8 +18,8 @@ from meshpacs.mesh.replication.lease_schema import owned_by
 from meshpacs.mesh.replication.lease_table import LeaseTable, StudyHolders
 from meshpacs.mesh.replication.own_offers import ASK_AGAIN_S, DELIVER_S, OwnOffers
 
-RETRY_S = 15
-"""Seconds until a failed copy is retried. Doubles with each failure, up to `ASK_AGAIN_S`."""
+RETRY_S = Backoff(15, ASK_AGAIN_S)
+"""Seconds until a failed copy is retried."""
 
 AWAITED_S = 3 * 24 * 3600
 """Seconds for which space is claimed for a refused study. Each repeated offer renews the claim."""
@@ -276,7 +277,7 @@ class AcceptedOffers:
                 self._table.note_undelivered(uid, now_s)
             self.drop_accepted(uid)
             return True
-        wait_s = min(RETRY_S << min(failed.attempts, 16), ASK_AGAIN_S)
+        wait_s = RETRY_S.pause(failed.attempts)
         self._con.execute(
             "UPDATE accepted SET attempts = attempts + 1, due_s = ? WHERE study_uid = ?",
             (now_s + wait_s, uid),

@@ -25,6 +25,7 @@ from cachetools import FIFOCache
 from meshpacs.archive.archive import Archive
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.acting_user import ActingUser, acting_user
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.disk import make_folder, sync_file, sync_folder, write_all
 from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
@@ -149,8 +150,8 @@ class AuditLog:
         self._signed_day = 0
         """The day since 1970 on which a digest was last signed, if that is known."""
         self.worker = Worker(
-            "audit_log", self._keep_up, WRITE_S, delay_s=WRITE_S, retry_s=(WRITE_S, 10 * WRITE_S),
-            on_stop=self.write, stop_s=WRITE_S,
+            "audit_log", self._keep_up, WRITE_S, delay_s=WRITE_S,
+            retry_s=Backoff(WRITE_S, 10 * WRITE_S), on_stop=self.write, stop_s=WRITE_S,
         )  # fmt: skip
 
     def note(

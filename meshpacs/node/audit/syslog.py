@@ -17,6 +17,7 @@ import msgspec
 import trio
 
 from meshpacs.common.addresses import parse_address
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.disk import write_secret
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import SECOND, Micros
@@ -131,7 +132,11 @@ class SyslogSender:
         self._home = home
         self._config = config
         self.worker = Worker(
-            "syslog", self._send_new, WAIT_S, retry_s=(WAIT_S, WAIT_S), own_event="access_not_sent"
+            "syslog",
+            self._send_new,
+            WAIT_S,
+            retry_s=Backoff(WAIT_S, WAIT_S),
+            own_event="access_not_sent",
         )
 
     async def _send_new(self) -> None:

@@ -9,6 +9,7 @@ from functools import partial
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.ids import SECOND
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
@@ -31,8 +32,8 @@ from meshpacs.node.patients.views import PatientLink, StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.query.query import Query
 
-SEEK_S = 10.0, 24 * 3600.0
-"""The first and the longest pause between searches for the patients of a lost rejected match."""
+SEEK_S = Backoff(10.0, 24 * 3600.0)
+"""The pauses between searches for the patients of a lost rejected match."""
 
 
 def changed_values(old: tuple[StudyPatient, str], new: tuple[StudyPatient, str]) -> dict[int, str]:

@@ -10,6 +10,7 @@ from math import inf
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import HOUR_S, NodeId
 from meshpacs.common.phrases import counted, phrase
@@ -35,8 +36,8 @@ from meshpacs.query.query import Query, Row
 POLL_S = 2.0
 """Poll interval in seconds for new locks, and for members that have returned."""
 
-FIRST_PAUSE_S = 5.0
-"""Seconds until all members are asked again. The pause is quadrupled up to an hour."""
+ROUND_S = Backoff(5.0, HOUR_S, factor=4)
+"""Seconds until all members are asked again."""
 
 WAIT_S = 2.0
 """Seconds that a user waits for a key."""
@@ -58,7 +59,7 @@ class LockedStudies(Component):
         self._asked_s: dict[NodeId, float] = {}
         self._round_s = -inf
         """When all members were last asked, in trio's clock."""
-        self._pause_s = FIRST_PAUSE_S
+        self._pause_s = ROUND_S.first
         self._missed = MissedMembers(self._context)
         self._answered = trio.Event()
         self.worker = Worker("locked_studies", self._ask_when_due, POLL_S)
@@ -90,7 +91,7 @@ class LockedStudies(Component):
         if not wanted:
             return
         if has_new or trio.current_time() >= self._round_s + self._pause_s:
-            self._pause_s = FIRST_PAUSE_S if has_new else min(4 * self._pause_s, HOUR_S)
+            self._pause_s = ROUND_S.first if has_new else ROUND_S.after(self._pause_s)
             self._ask_all(wanted)
             return
         linked = (
@@ -137,7 +138,7 @@ class LockedStudies(Component):
 
     async def wait_for_key(self, study_uid: str) -> None:
         """Give the members a moment to send the key of a study that a user wants."""
-        if trio.current_time() >= self._round_s + FIRST_PAUSE_S:
+        if trio.current_time() >= self._round_s + ROUND_S.first:
             self._ask_all({study_uid, *self._sought})
         with trio.move_on_after(WAIT_S):
             while self._due and study_uid in self._context.archive.visibility.locked:

@@ -7,6 +7,7 @@ from pathlib import Path
 import trio
 
 from meshpacs.archive import vacuum
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.home_layout import FOLLOWS, HOME_FILES
 from meshpacs.common.ids import DAY_S, SECOND
 from meshpacs.common.json_file import JsonFile
@@ -51,7 +52,7 @@ class Compaction(Component):
         self._retrieved_s = self._context.clock.wall_s()
         """The start counts as a retrieval, because earlier ones are not known."""
         self._context.events.opened.add(self._note_retrieval)
-        self.worker = Worker("compaction", self._compact_due, POLL_S, retry_s=(2.0, POLL_S))
+        self.worker = Worker("compaction", self._compact_due, POLL_S, retry_s=Backoff(2.0, POLL_S))
 
     async def _note_retrieval(self, _study_uid: str) -> None:
         self._retrieved_s = self._context.clock.wall_s()

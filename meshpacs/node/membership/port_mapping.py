@@ -17,6 +17,7 @@ from pathlib import Path
 import trio
 
 from meshpacs.common.addresses import is_private, parse_address, write_address
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Frozen
@@ -125,7 +126,7 @@ class PortMapping:
                 if mapping is None:
                     await upnp.end_process()
                     await trio.sleep(retry_s)
-                    retry_s = min(2 * retry_s, RETRY_S)
+                    retry_s = Backoff(RENEW_S[0], RETRY_S).after(retry_s)
                 else:
                     retry_s, most_s = RENEW_S
                     with trio.move_on_after(min(max(mapping.lease_s / 2, retry_s), most_s)):

@@ -8,6 +8,7 @@ from math import inf
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import MeshError
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component
@@ -37,12 +38,13 @@ class LastCopies(Component):
 
     async def fetch_next(self) -> None:
         """Try to fetch one lost study. Only one, because each needs a query to all members."""
-        first = -inf, self._times.offer_s / 2
+        backoff = Backoff(self._times.offer_s, LONGEST_PAUSE_HOURS * self._times.hour_s)
+        first = -inf, 0.0
         retries = self._retries = {uid: self._retries.get(uid, first) for uid in await self._lost()}
         uid = min(retries, key=retries.__getitem__, default="")
         if not uid or retries[uid][0] > trio.current_time():
             return
-        pause_s = min(2 * retries[uid][1], LONGEST_PAUSE_HOURS * self._times.hour_s)
+        pause_s = backoff.after(retries[uid][1])
         retries[uid] = trio.current_time() + pause_s, pause_s
         try:
             if not (holders := (await self._fetcher.locate(uid)).holders):

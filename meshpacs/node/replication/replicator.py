@@ -12,6 +12,7 @@ from pathlib import Path
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
 from meshpacs.common.ids import DAY_S, Digest, NodeId, short
 from meshpacs.common.instances import study_root
@@ -151,7 +152,9 @@ class Replicator:
         context.events.erased.add(self._note_erased)
         context.events.restricted.add(self._note_restricted)
         context.events.restored.add(self._note_restored)
-        self.worker = Worker("replication", self._run_while_on, 0, retry_s=(RESTART_S, RESTART_S))
+        self.worker = Worker(
+            "replication", self._run_while_on, 0, retry_s=Backoff(RESTART_S, RESTART_S)
+        )
 
     @property
     def parts(self) -> ReplicationParts | None:

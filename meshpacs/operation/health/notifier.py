@@ -7,6 +7,7 @@ from pathlib import Path
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import SECOND
 from meshpacs.common.json_file import JsonFile
@@ -32,8 +33,8 @@ CHECK_S = 60.0
 SETTLE_S = 600.0
 """A problem must last, or be gone, this long before an alert: flapping sends nothing."""
 
-LONGEST_PAUSE_S = 1800.0
-"""The pause after a channel's failure doubles from `CHECK_S` up to this (RFC 5321, 4.5.4.1).
+RETRY_S = Backoff(CHECK_S, 1800.0)
+"""The pauses after a channel's failures (RFC 5321, 4.5.4.1).
 
 Mail servers ban an address, and so the whole clinic, after a few refused logins.
 """
@@ -183,12 +184,12 @@ class Notifier:
     async def _try_if_due(self, channel: Channel, alert: Alert, now_s: float) -> Unavailable | None:
         """Like `_try`, but a channel that pauses after a failure only returns that error again."""
         config = self._config()
-        pause_s = CHECK_S
+        pause_s = RETRY_S.first
         before = self._failures.get(channel)
         if before is not None and before.settings == _channels(config).get(channel):
             if now_s < before.retry_s:
                 return before.fault
-            pause_s = min(max(CHECK_S, 2 * before.pause_s), LONGEST_PAUSE_S)
+            pause_s = RETRY_S.after(before.pause_s)
         fault = await self._try(channel, alert, config)
         if fault is not None and not isinstance(fault, PartlyDelivered):
             failure = self._failures[channel]

@@ -14,6 +14,7 @@ from meshpacs.archive.files.folder_id import REPLACED_FILE
 from meshpacs.archive.index.reader import Loss
 from meshpacs.archive.unreadable import ContentKey, FileUnreadable, is_store_down
 from meshpacs.archive.writers.restoring import ImageSource
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.disk import DiskFull, ObjectInColdStorage, ObjectUnavailable
 from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import Digest
@@ -30,8 +31,8 @@ from meshpacs.node.search.finder import locate_study
 POLL_S = 20.0
 """Seconds between two steps, and between two attempts at an image that has just failed."""
 
-LONGEST_PAUSE_S = 600.0
-"""The pause between the attempts doubles up to this, while the same images are missing."""
+RETRY_S = Backoff(POLL_S, 600.0)
+"""The pauses between the attempts, while the same images are missing."""
 
 AT_ONCE = 100
 """Images repaired in one step.
@@ -65,7 +66,7 @@ class ImageRepair:
         self._executor = context.executor
         self._tried: object = None
         """The unreadable images and the number of losses after the last attempt."""
-        self._pause_s = POLL_S
+        self._pause_s = RETRY_S.first
         self._due_s = 0.0
         self._turn = 0
         self._lock = trio.Lock()
@@ -89,7 +90,7 @@ class ImageRepair:
         if (unreadable or losses) and (is_new or trio.current_time() >= self._due_s):
             await self.repair()
             self._tried = await self._state()
-            self._pause_s = POLL_S if is_new else min(2 * self._pause_s, LONGEST_PAUSE_S)
+            self._pause_s = RETRY_S.first if is_new else RETRY_S.after(self._pause_s)
             self._due_s = trio.current_time() + self._pause_s
 
     async def repair(self) -> None:

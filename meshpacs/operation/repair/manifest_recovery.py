@@ -13,6 +13,7 @@ from math import inf
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
 from meshpacs.common.workers import RETRY, UNTIL_WOKEN, Worker
@@ -28,10 +29,8 @@ from meshpacs.node.signed_notes.exchange import NoteExchange
 BATCH = 32
 """Studies in one request."""
 
-FIRST_PAUSE_S = 2.0
-"""Seconds until members that did not answer are asked again. Doubled each time."""
-
-LONGEST_PAUSE_S = 600.0
+RETRY_S = Backoff(2.0, 600.0)
+"""Seconds until members that did not answer are asked again."""
 
 
 def manifest_worker(
@@ -39,7 +38,7 @@ def manifest_worker(
 ) -> Worker:
     """The worker that gets all manifests back from the members, if the index was rebuilt."""
     step = partial(_recover, context, services, exchange, erasures, set())
-    return Worker("manifest_recovery", step, UNTIL_WOKEN, retry_s=(FIRST_PAUSE_S, LONGEST_PAUSE_S))
+    return Worker("manifest_recovery", step, UNTIL_WOKEN, retry_s=RETRY_S)
 
 
 async def _recover(

@@ -9,6 +9,7 @@ import trio
 from meshpacs.archive.disk_monitor import CACHE_YIELDS_BYTES
 from meshpacs.archive.s3.home_files import BucketAddress
 from meshpacs.archive.s3.storage import Backlog
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import GIB, MIB
 from meshpacs.common.phrases import counted
@@ -78,13 +79,17 @@ class S3Service:
         self._yield_s = 0.0
         """Maximum seconds that the next transfer waits while the archive is in use."""
         self._mover = Worker(
-            "s3_transfers", self._transfer, POLL_S, retry_s=(POLL_S, POLL_S), own_event="s3_failed"
+            "s3_transfers",
+            self._transfer,
+            POLL_S,
+            retry_s=Backoff(POLL_S, POLL_S),
+            own_event="s3_failed",
         )
         cache = Worker(
             "s3_cache",
             self._keep_cache,
             POLL_S,
-            retry_s=(POLL_S, LONGEST_PAUSE_S),
+            retry_s=Backoff(POLL_S, LONGEST_PAUSE_S),
             own_event="s3_cache_not_kept",
         )
         self.workers = () if context.archive.is_missing else (self._mover, cache)

@@ -15,6 +15,7 @@ from pydicom.uid import ExplicitVRLittleEndian
 from standardwebhooks import Webhook
 from structlog.testing import capture_logs
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.dataset.attributes import PATIENT_NAME, tag_of
 from meshpacs.dataset.part10 import file_meta_of
@@ -52,7 +53,7 @@ def short_pauses(monkeypatch):
     monkeypatch.setattr(forwarding, "POLL_S", 0.02)
     monkeypatch.setattr(intake, "PAUSE_US", 0)
     monkeypatch.setattr(sender, "SOON_US", 20_000)
-    monkeypatch.setattr(sender, "RETRY_S", (3600.0, 3600.0))  # tests call `retry`
+    monkeypatch.setattr(sender, "RETRY_S", Backoff(3600.0, 3600.0))  # tests call `retry`
 
 
 @pytest.fixture(scope="module")
@@ -269,7 +270,7 @@ async def test_an_administrator_settles_a_refused_study_under_to_do(started, scp
 
 
 async def test_a_full_destination_is_reported_and_retried_without_end(started, scp, monkeypatch):
-    monkeypatch.setattr(sender, "RETRY_S", (0.01, 0.01))
+    monkeypatch.setattr(sender, "RETRY_S", Backoff(0.01, 0.01))
     monkeypatch.setattr(forwarding, "KEPT_US", 0)
     monkeypatch.setattr(forwarding, "SHRINK_S", 0)
     async with started() as north:
@@ -328,7 +329,7 @@ async def test_the_first_sender_has_its_own_limit_of_rounds(started, scp, monkey
 
 
 async def test_ten_failing_studies_do_not_hold_up_the_eleventh(started, scp, monkeypatch):
-    monkeypatch.setattr(sender, "RETRY_S", (0.0, 3600.0))
+    monkeypatch.setattr(sender, "RETRY_S", Backoff(0.0, 3600.0))
     monkeypatch.setattr(sender, "STUDY_RETRY_US", 0)
     async with started() as north:
         await north.add()

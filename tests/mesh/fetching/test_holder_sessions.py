@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.instances import StudyState, study_root
 from meshpacs.common.limits import LEAF_BYTES, MAX_BULK_LINKS
@@ -175,8 +176,7 @@ async def test_damage_in_different_chunks_at_two_holders_loses_nothing(tmp_path)
 
 def make_busy(holder, asker, monkeypatch, *, dials):
     """Let other members take all of a holder's links during the next dials of a node."""
-    monkeypatch.setattr(holder_sessions, "FIRST_PAUSE_S", 0.001)
-    monkeypatch.setattr(holder_sessions, "LONGEST_PAUSE_S", 0.001)
+    monkeypatch.setattr(holder_sessions, "REDIAL_S", Backoff(0.001, 0.001))
     refusals = iter(range(dials))
 
     def bulk(peer):

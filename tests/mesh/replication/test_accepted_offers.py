@@ -162,7 +162,7 @@ def test_a_failed_copy_is_repeated_after_growing_pauses_for_a_day():
     offer(node, STUDY)
     for attempt in range(3):
         assert not node.accepted.copy_failed(node.accepted.get(UID), NOW)
-        wait_s = RETRY_S << attempt
+        wait_s = RETRY_S.first << attempt
         assert node.accepted.next_accepted(1, NOW + wait_s - 1) == ()
         assert len(node.accepted.next_accepted(1, NOW + wait_s)) == 1
     assert node.accepted.copy_failed(node.accepted.get(UID), NOW + DELIVER_S + 1)

@@ -218,7 +218,7 @@ async def test_a_fetch_without_the_key_gives_no_image(tmp_path, monkeypatch):
             patch.setattr(NoteStore, "correction_keys", lambda *_: [])
             with pytest.raises(NoHolderFound, match="lacks the key"):
                 await retrieved(sued)
-        await trio.sleep(locked_studies.FIRST_PAUSE_S)
+        await trio.sleep(locked_studies.ROUND_S.first)
         assert b"Quirling^Otto" in await retrieved(sued)
 
 

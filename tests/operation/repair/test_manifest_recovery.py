@@ -6,6 +6,7 @@ import pytest
 import trio
 import trio.testing
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.operation.backup.restore import restore
 from meshpacs.operation.health.views import PeerState
@@ -37,7 +38,7 @@ async def until_recovered(node: LocalNode) -> None:
 
 @pytest.fixture(autouse=True)
 def _without_pauses(monkeypatch):
-    monkeypatch.setattr(manifest_recovery, "FIRST_PAUSE_S", 0.1)
+    monkeypatch.setattr(manifest_recovery, "RETRY_S", Backoff(0.1, 600.0))
 
 
 async def test_a_copy_can_be_fetched_although_its_holder_has_lost_the_index(tmp_path):

@@ -10,6 +10,7 @@ from pathlib import Path
 import trio
 
 from meshpacs.common import limits
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.disk import remove_file
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.problem_kinds import ProblemKind
@@ -53,7 +54,11 @@ class GdtFolder(Component):
         self._applied: set[_File] = set()
         """Files that could not be removed yet."""
         self.worker = Worker(
-            "gdt_folder", self._look, POLL_S, retry_s=(POLL_S, 5.0), own_event="gdt_folder_failed"
+            "gdt_folder",
+            self._look,
+            POLL_S,
+            retry_s=Backoff(POLL_S, 5.0),
+            own_event="gdt_folder_failed",
         )
         self._node.context.checks.add(self._problems, kind=ProblemKind.ORDERS)
 

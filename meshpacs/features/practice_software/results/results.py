@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND
 from meshpacs.common.instances import InstanceEntry
@@ -52,7 +53,7 @@ LATE_US = 3600 * SECOND
 REFUSED_IN_A_ROW = 3
 """If the results of this many studies in a row are refused, the interface counts as faulty."""
 
-RETRY_S = 1.0, 30.0
+RETRY_S = Backoff(1.0, 30.0)
 
 UNSENT = ResultState.INCOMPLETE, ResultState.WAITING, ResultState.REFUSED
 

@@ -7,6 +7,7 @@ from functools import partial
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import NodeId
 from meshpacs.common.members import Role
@@ -40,8 +41,8 @@ from meshpacs.typed.lists import read_list
 
 ROUND_S = 3600.0
 
-FIRST_RETRY_S = 5.0
-"""The pause after a round in which a member has not answered. It doubles up to `ROUND_S`."""
+RETRY_S = Backoff(5.0, ROUND_S)
+"""The pauses after rounds in which a member has not answered."""
 
 LEAST_PAUSE_S = 0.5
 """The minimum pause after a failed round, even with news: a faulty source may always have some."""
@@ -266,7 +267,7 @@ class Collections(Registry):
         )
         collection.worker = Worker(
             "collection", partial(self._keep_up, collection), ROUND_S,
-            retry_s=(FIRST_RETRY_S, ROUND_S), prepare=partial(self._check, collection),
+            retry_s=RETRY_S, prepare=partial(self._check, collection),
         )  # fmt: skip
         yield from (collection.preparation, collection.worker)
         seen: object = None

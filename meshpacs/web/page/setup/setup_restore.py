@@ -7,6 +7,7 @@ import trio
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.node.core.home import Home
@@ -27,7 +28,9 @@ class SetupRestore:
         self.progress: tuple[int, int] | None = None
         """The restored images and their total; None unless a restore is running."""
         self.result: Restored | None = None
-        self.worker = Worker("restore", self._restore, UNTIL_WOKEN, retry_s=(UNTIL_WOKEN,) * 2)
+        self.worker = Worker(
+            "restore", self._restore, UNTIL_WOKEN, retry_s=Backoff(UNTIL_WOKEN, UNTIL_WOKEN)
+        )
 
     @property
     def has_begun(self) -> bool:
