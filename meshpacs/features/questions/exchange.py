@@ -5,7 +5,6 @@ disk. A repeated message changes nothing, so a question arrives once. Current qu
 repeated every hour and over a new link, as either node may have been restored from a backup.
 """
 
-from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -13,6 +12,7 @@ from math import inf
 import trio
 
 from meshpacs.common import limits
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import PeerFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.structs import Component, Mutable, field, replace
@@ -32,6 +32,7 @@ from meshpacs.mesh.signed_notes.study_notes import END_OF_TIME_S
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.core.repeated_contacts import RepeatedContacts
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.readers.grants import GRANT_S
 from meshpacs.node.restored.awaited_notes import AwaitedNotes
@@ -53,16 +54,11 @@ CONTACT_S = 60.0
 """Seconds for one contact. The next one continues where it has ended."""
 
 
-class _Contact(Mutable):
-    """The schedule of the messages to one member."""
+class _Repetition(Mutable):
+    """The repetition of the acknowledged messages to one member."""
 
-    link: Link | None = None
-    due_s: float = -inf
-    repeat_s: float = -inf
+    began_s: float = -inf
     unrepeated: set[bytes] = field(default_factory=set)
-    is_running: bool = False
-    ended: trio.Event = field(default_factory=trio.Event)
-    """Set at the end of the next contact that begins."""
 
 
 class QuestionExchange(Component):
@@ -78,10 +74,14 @@ class QuestionExchange(Component):
     def __post_init__(self) -> None:
         self.refusals: dict[bytes, QuestionRefusal] = {}
         """By question, why the other clinic has refused its last message."""
-        self._contacts: defaultdict[NodeId, _Contact] = defaultdict(_Contact)
+        self._repetitions: dict[NodeId, _Repetition] = {}
+        """One for each member with which this clinic has questions."""
         self._receiving = trio.Lock()
         self.worker = Worker(
             "question_messages", self._contact_due, POLL_S, on_stop=self._store.file.close
+        )
+        self._contacts = RepeatedContacts(
+            self._context, self.worker, self._contact, Backoff(RETRY_S, RETRY_S)
         )
         self._context.requests.serve(SendQuestion, self._receive)
         self._context.requests.serve(UpdateQuestion, self._receive_update)
@@ -100,9 +100,8 @@ class QuestionExchange(Component):
 
     def contact(self, peer: NodeId) -> trio.Event:
         """Send a member its unacknowledged messages. The event is set after that attempt."""
-        self._contacts[peer].due_s = -inf
-        self.worker.wake()
-        return self._contacts[peer].ended
+        self._repetitions.setdefault(peer, _Repetition())
+        return self._contacts.start(peer)
 
     async def apply_decisions(self, question_id: bytes) -> StoredQuestion:
         """Remove, withdraw or change a question as the decisions about its studies demand."""
@@ -120,35 +119,27 @@ class QuestionExchange(Component):
         return self._awaited_notes.is_waiting()
 
     async def _contact_due(self) -> None:
-        context = self._context
-        if not self._contacts or not await self._decisions.settled():
-            return
-        for peer in sorted(self._contacts.keys() & context.other_archives()):
-            contact = self._contacts[peer]
-            link = context.connections.control(peer)
-            if link is not None and link is not contact.link:
-                contact.link = link
-                contact.due_s = -inf
-                contact.repeat_s = -inf
-            if contact.due_s <= trio.current_time() and not contact.is_running:
-                contact.due_s = trio.current_time() + RETRY_S
-                contact.is_running = True
-                self.worker.start_soon(self._contact, peer, contact)
+        peers = self._repetitions.keys() & self._context.other_archives()
+        self._contacts.start_due(sorted(peers), every_s=RETRY_S)
 
-    async def _contact(self, peer: NodeId, contact: _Contact) -> None:
-        ended = contact.ended
-        contact.ended = trio.Event()
+    async def _contact(self, peer: NodeId) -> bool:
+        if peer not in self._context.other_archives():
+            return True
+        while not await self._decisions.settled():
+            await trio.sleep(POLL_S)
         questions = [question for question in self._store if question.peer == peer]
-        if contact.repeat_s <= trio.current_time():
-            contact.repeat_s = trio.current_time() + REPEAT_S
+        repetition = self._repetitions[peer]
+        is_new_link = self._contacts.has_new_link(peer, repetition.began_s)
+        if is_new_link or trio.current_time() >= repetition.began_s + REPEAT_S:
+            repetition.began_s = trio.current_time()
             now_s = self._context.clock.wall_s()
-            contact.unrepeated = {
+            repetition.unrepeated = {
                 question.id for question in questions if not question.is_expired(now_s)
             }
         due = [
             question
             for question in questions
-            if not question.is_told or question.id in contact.unrepeated
+            if not question.is_told or question.id in repetition.unrepeated
         ]
         due.sort(
             key=lambda stored: (stored.is_told, not stored.question.is_urgent, stored.stored_s)
@@ -156,21 +147,17 @@ class QuestionExchange(Component):
 
         async def tell_all(link: Link) -> None:
             for question in due:
-                if question.is_told and contact.due_s == -inf:  # news must not wait for repetitions
-                    return
+                if question.is_told and peer in self._contacts.queued:
+                    return  # news must not wait for repetitions
                 await self._tell(link, await self.apply_decisions(question.id))
-                contact.unrepeated.discard(question.id)
+                repetition.unrepeated.discard(question.id)
 
-        try:
-            connections = self._context.connections
-            asked = [peer] if due else []
-            results = await ask_members(connections, asked, tell_all, CONTACT_S, "question_waits")
-            if results.get(peer) is NoAnswer.UNSUPPORTED:
-                self.refusals |= {question.id: QuestionRefusal.UNSUPPORTED for question in due}
-        finally:
-            contact.is_running = False
-            ended.set()
-            self.worker.wake()
+        connections = self._context.connections
+        asked = [peer] if due else []
+        results = await ask_members(connections, asked, tell_all, CONTACT_S, "question_waits")
+        if results.get(peer) is NoAnswer.UNSUPPORTED:
+            self.refusals |= {question.id: QuestionRefusal.UNSUPPORTED for question in due}
+        return results.get(peer) is not NoAnswer.SILENT
 
     async def _as_told(self, stored: StoredQuestion) -> StoredQuestion:
         """A question as it is sent to the other clinic.

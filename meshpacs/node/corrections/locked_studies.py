@@ -22,7 +22,7 @@ from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote, needs_study_
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.missed_members import MissedMembers
+from meshpacs.node.core.repeated_contacts import RepeatedContacts
 from meshpacs.node.corrections.correction_notes import unread_corrections
 from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.corrections.disputed_studies import NAMED_STUDIES
@@ -55,14 +55,12 @@ class LockedStudies(Component):
         self._sought: set[str] = set()
         """The studies in this archive that lacked a key at the last step."""
         self._due: dict[NodeId, set[str]] = {}
-        """The members that are being asked, and the studies about which each is asked next."""
-        self._asked_s: dict[NodeId, float] = {}
+        """The studies about which each member is asked next."""
         self._round_s = -inf
         """When all members were last asked, in trio's clock."""
         self._pause_s = ROUND_S.first
-        self._missed = MissedMembers(self._context)
-        self._answered = trio.Event()
         self.worker = Worker("locked_studies", self._ask_when_due, POLL_S)
+        self._contacts = RepeatedContacts(self._context, self.worker, self._ask)
 
     async def lock_at_start(self) -> None:
         """Lock studies before anything is served. The index may have their former patients."""
@@ -94,13 +92,7 @@ class LockedStudies(Component):
             self._pause_s = ROUND_S.first if has_new else ROUND_S.after(self._pause_s)
             self._ask_all(wanted)
             return
-        linked = (
-            link.peer
-            for link in context.connections.links()
-            if link is context.connections.control(link.peer)
-            if link.ready_s > self._asked_s.get(link.peer, -inf)
-        )
-        for member in {*linked, *self._missed.take_heard()}.intersection(context.other_archives()):
+        for member in self._contacts.take_returned(context.other_archives()):
             self._ask_soon(member, wanted)
 
     def _ask_all(self, study_uids: Collection[str]) -> None:
@@ -109,25 +101,11 @@ class LockedStudies(Component):
             self._ask_soon(member, study_uids)
 
     def _ask_soon(self, member: NodeId, study_uids: Collection[str]) -> None:
-        """Ask each member in a task of its own, so that a frozen one delays no other."""
-        if self.worker.is_running:
-            if member not in self._due:
-                self.worker.start_soon(self._ask, member)
-            self._due.setdefault(member, set()).update(study_uids)
+        self._due.setdefault(member, set()).update(study_uids)
+        self._contacts.start(member)
 
-    async def _ask(self, member: NodeId) -> None:
-        try:
-            while study_uids := sorted(self._due[member]):
-                self._due[member].clear()
-                self._asked_s[member] = began_s = trio.current_time()
-                if await self._requests.ask(member, study_uids):
-                    self._missed.discard(member)
-                else:
-                    self._missed.add(member, began_s)
-        finally:
-            del self._due[member]
-            self._answered.set()
-            self._answered = trio.Event()
+    async def _ask(self, member: NodeId) -> bool:
+        return await self._requests.ask(member, sorted(self._due.pop(member)))
 
     def note_rows(self, rows: Mapping[NodeId, Collection[Row]]) -> None:
         """Ask the holders that have shown a locked study: this clinic may read it there now."""
@@ -141,8 +119,8 @@ class LockedStudies(Component):
         if trio.current_time() >= self._round_s + ROUND_S.first:
             self._ask_all({study_uid, *self._sought})
         with trio.move_on_after(WAIT_S):
-            while self._due and study_uid in self._context.archive.visibility.locked:
-                await self._answered.wait()
+            while self._contacts.running and study_uid in self._context.archive.visibility.locked:
+                await self._contacts.any_ended.wait()
 
     # ------------------------------------------------------------ telling users
 

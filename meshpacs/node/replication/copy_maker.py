@@ -72,8 +72,6 @@ class CopyMaker(Component):
         """Set, and replaced, when a study was accepted or a copy has ended."""
         self._leased: dict[NodeId, dict[str, None]] = {}
         """By offerer, the studies whose leases are to be reported."""
-        self._linked_s: dict[NodeId, float] = {}
-        """When the last known control link with each member came up."""
         self._missed = MissedMembers(self._context)
         """The holders that could not be reached for a copy."""
         self._is_stopping = False
@@ -191,13 +189,8 @@ class CopyMaker(Component):
 
     async def _note_returns(self) -> None:
         """End the pauses of failed copies whose holder is heard again or has a new control link."""
-        for peer in self._missed.take_heard():
+        for peer in self._missed.take_returned(self._context.other_archives()):
             await self._store.call(self._store.accepted.forget_failures, peer)
-        for peer in self._context.other_archives():
-            link = self._context.connections.control(peer)
-            if link is not None and link.ready_s != self._linked_s.get(peer):
-                self._linked_s[peer] = link.ready_s
-                await self._store.call(self._store.accepted.forget_failures, peer)
 
     async def _start_copies(self) -> None:
         """Start the copies that are due."""

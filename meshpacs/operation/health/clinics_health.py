@@ -7,6 +7,7 @@ from math import inf
 import trio
 
 from meshpacs import __version__
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_PROBLEM_CODES
@@ -15,7 +16,8 @@ from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.protocol.messages import AskHealth, HealthNoted, HealthReport
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.core.member_requests import AT_ONCE, NoAnswer, ask_members, request
+from meshpacs.node.core.repeated_contacts import RepeatedContacts
 from meshpacs.operation.health import health_sharing
 from meshpacs.operation.health.clinic_findings import Clinic, KnownHealth, clinics_view
 from meshpacs.operation.health.clinic_views import ClinicsView, ReportState
@@ -31,6 +33,9 @@ ASK_S = 1.5
 
 VALID_S = health_sharing.REPEAT_S + 600
 """Seconds without a report after which a member is asked again."""
+
+RETRY_S = Backoff(15.0, 300.0, factor=20)
+"""The pauses after a member that seems online has not answered: one short, then long ones."""
 
 OFF = Verdict.CLOSED, Verdict.AWAY, Verdict.STOPPED
 
@@ -58,6 +63,9 @@ class ClinicsHealth(Component):
         self.worker = Worker(
             "clinics_health", self._step, look_s, delay_s=look_s, on_stop=self._write
         )
+        self._contacts = RepeatedContacts(
+            self._context, self.worker, self._ask_in_background, RETRY_S, AT_ONCE
+        )
         self._context.requests.serve_opened(HealthReport, self._receive)
 
     async def ask(self, wait_s: float = ASK_S) -> ClinicsView:
@@ -69,6 +77,7 @@ class ClinicsHealth(Component):
             silent = await self._ask(nodes, wait_s)
         for node in silent:
             self._due_s.pop(node, None)  # the worker waits longer
+            self._contacts.discard(node)
         return await self._view(await self._sharing.own_report(0), silent)
 
     async def last_known(self) -> ClinicsView:
@@ -188,12 +197,14 @@ class ClinicsHealth(Component):
                 self._due_s.pop(node, None)
             elif (is_founder or node in self._known) and now_s >= self._due_s.get(node, -inf):
                 due.append(node)
-        first_s, longest_s = health_sharing.RETRY_S
-        for node in await self._ask(due, ANSWER_S) if due else ():
-            has_failed = self._states.get(node) is ReportState.SILENT
-            self._due_s[node] = now_s + (longest_s if has_failed else first_s)
-            self._states[node] = ReportState.SILENT
+        self._contacts.start_due(due)
+        await self._contacts.wait_for(due)
         await self._write()
+
+    async def _ask_in_background(self, node: NodeId) -> bool:
+        if silent := await self._ask([node], ANSWER_S):
+            self._states[node] = ReportState.SILENT
+        return not silent
 
     async def _write(self) -> None:
         known = tuple(report for node, report in self._known.items() if self._reports(node))

@@ -9,6 +9,7 @@ from math import inf
 
 import trio
 
+from meshpacs.common.backoff import Backoff
 from meshpacs.common.ids import NodeId
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.problem_kinds import ProblemKind
@@ -27,6 +28,7 @@ from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.config import ALL_MEMBERS, AUTO, FOUNDERS
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members, request
+from meshpacs.node.core.repeated_contacts import RepeatedContacts
 from meshpacs.operation.health.health_reporter import HealthReporter
 from meshpacs.operation.health.member_checks import ANSWER_S
 from meshpacs.operation.health.member_monitor import MemberMonitor
@@ -52,8 +54,8 @@ FIGURES_S = 3600.0
 REPEAT_S = 6 * 3600.0
 """Seconds until an unchanged report is sent again."""
 
-RETRY_S = 15.0, 300.0
-"""The first and the longest pause after a failed exchange with a member that seems online."""
+RETRY_S = Backoff(15.0, 300.0)
+"""The pauses after failed exchanges with a member that seems online."""
 
 REFUSAL = HealthReport(is_shared=False)
 
@@ -72,8 +74,6 @@ class _Reader(Mutable):
 
     sent: HealthReport | None = None
     sent_s: float = -inf
-    retry_s: float = -inf
-    pause_s: float = RETRY_S[0]
 
 
 class HealthSharing(Component):
@@ -92,6 +92,7 @@ class HealthSharing(Component):
         """Since when an assessment has been wanted, in trio's clock."""
         self.assessor = Worker("health_assessment", self._assess, POLL_S, delay_s=POLL_S)
         self.worker = Worker("health_reports", self._send_due, POLL_S, delay_s=POLL_S)
+        self._contacts = RepeatedContacts(self._context, self.worker, self._update, RETRY_S)
         self._context.requests.serve_opened(AskHealth, self._answer)
 
     def _may_see(self, node: NodeId) -> bool:
@@ -166,37 +167,32 @@ class HealthSharing(Component):
         self._informed.update(filter(self._may_see, members))
         self._readers = {node: self._readers.get(node, _Reader()) for node in self._informed}
         seen = await self._monitor.observe() if self._readers else {}
-        for node, reader in self._readers.items():
-            is_online = node in seen and seen[node].condition not in ABSENT
-            if is_online and trio.current_time() >= reader.retry_s:
-                reader.retry_s = inf  # one report at a time, so that they arrive in order
-                self.worker.start_soon(self._update, node, reader)
+        online = [n for n in self._readers if n in seen and seen[n].condition not in ABSENT]
+        self._contacts.start_due(online)
         stored = _Stored(tuple(self._founders.items()), frozenset(self._informed))
         if stored != self._file.now:
             with logged("health_readers_not_written"):  # the disk may be the problem
                 await trio.to_thread.run_sync(self._file.write, stored)
 
-    async def _update(self, node: NodeId, reader: _Reader) -> None:
-        """Send a member the report if it is due."""
-        pause_s = 0.0
-        try:
-            report = await self._report_for(node)
-            if not is_due(report, reader.sent, trio.current_time() - reader.sent_s):
-                return
-            reader.sent = report
-            reader.sent_s = trio.current_time()
-            answers = await ask_members(
-                self._context.connections, [node], lambda link: request(link, report, HealthNoted),
-                ANSWER_S, "health_unheard",
-            )  # fmt: skip
-            if answers[node] is NoAnswer.SILENT:
-                reader.sent = None
-                pause_s = reader.pause_s
-            elif reader.sent == REFUSAL:
-                self._informed.discard(node)
-            reader.pause_s = min(max(RETRY_S[0], 2 * pause_s), RETRY_S[1])
-        finally:
-            reader.retry_s = trio.current_time() + pause_s
+    async def _update(self, node: NodeId) -> bool:
+        """Send a member the report if it is due. False if the member has not answered."""
+        if (reader := self._readers.get(node)) is None:
+            return True
+        report = await self._report_for(node)
+        if not is_due(report, reader.sent, trio.current_time() - reader.sent_s):
+            return True
+        reader.sent = report
+        reader.sent_s = trio.current_time()
+        answers = await ask_members(
+            self._context.connections, [node], lambda link: request(link, report, HealthNoted),
+            ANSWER_S, "health_unheard",
+        )  # fmt: skip
+        if answers[node] is NoAnswer.SILENT:
+            reader.sent = None
+            return False
+        if reader.sent == REFUSAL:
+            self._informed.discard(node)
+        return True
 
 
 def is_due(report: HealthReport, sent: HealthReport | None, waited_s: float) -> bool:
