@@ -23,6 +23,9 @@ async def test_a_deleted_version_is_restricted_although_holders_show_another(tmp
         await until(lambda: held(west))
         await receive(sued, FIRST, "S7")
         await until(lambda: west.context.archive.versions.inactive([f"{FIRST}.1.1"]))
+        # Without West's lease, Sued would fetch the deleted study again as a last copy.
+        leases = "SELECT 1 FROM copies WHERE holder = ?", (west.service.node,)
+        await until(lambda: sued.service.copies.store._con.execute(*leases).fetchone())
         if number != "S7":
             await correct(sued, FIRST, number)
         await sued.service.deletion.delete(FIRST, confirmed=True, even_if_last=True)
