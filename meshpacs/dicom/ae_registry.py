@@ -57,7 +57,7 @@ ANY_HOST = "*"
 
 FILE_HEADER = """\
 # The modalities, workstations and archives that this node knows. `meshpacs dicom ae` writes this
-# file. A running node applies a change by itself.
+# file anew, without your comments. A running node applies a change by itself.
 """
 
 _RIGHTS = "shared", "may_reject"

@@ -28,11 +28,12 @@ from meshpacs.node.readers.grants import Grants
 from meshpacs.node.readers.lists import ReaderLists
 from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.node.replication.attendances import Attendances
+from meshpacs.node.replication.copy_permission import OfferCheck
 from meshpacs.node.replication.excluded_studies import ExcludedStudies
-from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.replication.replication_state import ReplicationState
 from meshpacs.node.restored.awaited_notes import AwaitedNotes
 from meshpacs.node.restrictions.confined import ConfinedStudies
+from meshpacs.node.restrictions.consent_coverage import RecordedConsents
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.earlier_copies import EarlierCopies
 from meshpacs.node.restrictions.emergency_file import EmergencyFile
@@ -41,7 +42,6 @@ from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.opted_out_studies import OptedOutStudies
 from meshpacs.node.restrictions.patient_studies import PatientStudies
 from meshpacs.node.restrictions.recipients import Recipients
-from meshpacs.node.restrictions.recorded_consents import RecordedConsents
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import DecisionTable
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies

@@ -59,7 +59,7 @@ def without_captures(instances: Iterable[tuple[str, str, str]]) -> list[tuple[st
 
     Such a series has only Secondary Captures, and the study has other images, whose modality it
     repeats if it names any. Otherwise it is an examination, as from a frame grabber or a scanner.
-    `archive/index/reports.py` has this rule in SQL.
+    `archive/index/reported_or_unread.py` has this rule in SQL.
     """
     instances = list(instances)
     others = {
@@ -91,8 +91,8 @@ def is_coverage(text: str) -> bool:
 def late_images(instances: Instances, comments: Iterable[str]) -> Counter[str]:
     """For each series, how many images no report covers. `comments` are those of the reports.
 
-    If it is not known in which series they are, their UID is empty. `archive/index/reports.py`
-    has this rule in SQL.
+    If it is not known in which series they are, their UID is empty.
+    `archive/index/reported_or_unread.py` has this rule in SQL.
     """
     instances = list(instances)
     counts = _counts(instances)

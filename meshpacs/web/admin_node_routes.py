@@ -32,7 +32,7 @@ from meshpacs.node.core.view_json import Json, to_json
 from meshpacs.node.delivery import DeliveryService
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.local_ids.id_search import IdSearch, Listed
-from meshpacs.node.patients.shared_ids import SharedIds
+from meshpacs.node.patients.ambiguous_search_ids import SharedIds
 from meshpacs.node.search.study_search import find_text
 from meshpacs.query.delivery import SubOperationCounts, is_uid
 from meshpacs.query.merge import QueryResult

@@ -8,8 +8,8 @@ from meshpacs.archive.file_import.importer import RunningImport
 from meshpacs.mesh.fetching.fetch_manager import FetchHandle
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.node.incoming.receiver import InstanceReceiver
-from meshpacs.node.outgoing.holder_checks import HolderChecks
 from meshpacs.node.outgoing.instance_stream import InstanceStream
+from meshpacs.node.outgoing.late_series_checks import HolderChecks
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.search.finder import Finder
 from meshpacs.node.search.match_pages import MatchPages

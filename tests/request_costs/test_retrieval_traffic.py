@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from meshpacs.dataset.attributes import Level
-from meshpacs.node.outgoing.holder_checks import SHARED_S
+from meshpacs.node.outgoing.late_series_checks import SHARED_S
 from meshpacs.node.patients.timeline import find_timeline
 from tests.features.practice_software.results.practice import image
 from tests.mesh.fetching.fetch_nodes import STUDY

@@ -24,7 +24,7 @@ from typing import Any, Generic, TypeVar
 from meshpacs.archive import vacuum
 from meshpacs.archive.index import interruption
 from meshpacs.archive.index.added_series import index_marks, listed_origins
-from meshpacs.archive.index.reports import REPORT_INDEX
+from meshpacs.archive.index.reported_or_unread import REPORT_INDEX
 from meshpacs.archive.index.sort_keys import SEVERAL_INDEX
 from meshpacs.archive.index.study_ids import STUDY_ID_INDEX, VERSION_ID_INDEX
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault

@@ -13,7 +13,7 @@ import sqlite3
 from collections.abc import Callable, Iterable
 
 from meshpacs.archive.index.instance_header import PRELIMINARY_FLAG, Header
-from meshpacs.archive.index.reports import CODE_VALUE, REPORT_TITLES
+from meshpacs.archive.index.reported_or_unread import CODE_VALUE, REPORT_TITLES
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.dataset.attributes import stripped_text, tag_of
 from meshpacs.query.reported_images import REPORT_MODALITIES

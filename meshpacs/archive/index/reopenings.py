@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 
 from meshpacs.archive.index.instance_header import Header, unpack
 from meshpacs.archive.index.report_needs import end_mark, is_old_image
-from meshpacs.archive.index.reports import FINAL_REPORTS, IS_CAPTURE_SERIES
+from meshpacs.archive.index.reported_or_unread import FINAL_REPORTS, IS_CAPTURE_SERIES
 from meshpacs.common.ids import SECOND, Digest, Micros
 from meshpacs.dataset.attributes import Record, stripped_text, tag_of
 from meshpacs.dataset.dates import Period, parse_dt

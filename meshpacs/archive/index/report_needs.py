@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from meshpacs.archive.index.added_series import is_received
 from meshpacs.archive.index.instance_header import Header
-from meshpacs.archive.index.reports import (
+from meshpacs.archive.index.reported_or_unread import (
     COVERED,
     IMAGE_COUNT,
     IS_CAPTURE_SERIES,

@@ -488,7 +488,7 @@ def _next_steps(home: Home, date: str) -> Lines:
     """Say what becomes of the decisions, orders and studies that are newer than the backup."""
     from meshpacs.common.members import Role
     from meshpacs.node.core.stored_identity import read_stored_identity
-    from meshpacs.node.restored.heard_members import CHECKLIST
+    from meshpacs.node.restored.wait_file import CHECKLIST
 
     clinics = 1
     with suppress(MeshError):  # the damaged files were reported above

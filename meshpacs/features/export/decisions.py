@@ -31,7 +31,7 @@ from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.patients.patient_links import NewDecision
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
-from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.consent_commands import Consents
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from meshpacs.archive.index.program_results import EDITOR_MODEL, INTERFACE_MODEL, is_flagged
-from meshpacs.archive.index.reports import REPORT_TITLES
+from meshpacs.archive.index.reported_or_unread import REPORT_TITLES
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import SECOND, Digest, Micros, NodeId
 from meshpacs.common.instances import InstanceEntry

@@ -7,7 +7,7 @@ with a report that names every member. Members that were silent before are not w
 
 A pruned flood brings back receipts, and holders are recalled at once. If that fails, or the flood
 did, the query is flooded again over all links, which then carry the rows too. A holder is not
-recalled if its receipt confirms the rows in `answer_cache.py`.
+recalled if its receipt confirms the rows in `list_answer_cache.py`.
 """
 
 import hashlib
@@ -22,7 +22,6 @@ from meshpacs.common.members import Member, MemberList
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.dataset.attributes import Level
 from meshpacs.mesh.protocol.admission_control import NOT_FORWARDED, RateLimiter, query_interval_us
-from meshpacs.mesh.protocol.answer_cache import AnswerCache, CachedAnswers
 from meshpacs.mesh.protocol.answers import (
     AGAIN_CONTEXT,
     ASK_CONTEXT,
@@ -40,6 +39,7 @@ from meshpacs.mesh.protocol.effects import (
     Send,
     SendDirect,
 )
+from meshpacs.mesh.protocol.list_answer_cache import AnswerCache, CachedAnswers
 from meshpacs.mesh.protocol.messages import Ask, Ping, Recall
 from meshpacs.mesh.protocol.neighbours import FailureDetector, Neighbours
 from meshpacs.mesh.protocol.receipts import read_receipt

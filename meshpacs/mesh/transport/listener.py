@@ -75,7 +75,7 @@ class Listener:
         on_link: Callable[[Link], Awaitable[None]],
         on_refused: Callable[[str, MeshError], None] | None = None,
     ) -> None:
-        """`on_link` serves a link of any purpose until it ends.
+        """`on_link` serves a link of any purpose until it ends; see `node/network.py`.
 
         `on_refused` gets the dialer's address and the reason; by default they are logged. The
         dialer never gets the reason.

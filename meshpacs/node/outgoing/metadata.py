@@ -25,7 +25,7 @@ from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
 from meshpacs.node.outgoing.gate import OpenStudy
-from meshpacs.node.outgoing.holder_checks import HolderChecks
+from meshpacs.node.outgoing.late_series_checks import HolderChecks
 from meshpacs.node.outgoing.local_studies import LocalStudies
 from meshpacs.query.merge import holders_in_order
 from meshpacs.query.query import CompletenessReport, Row

@@ -19,8 +19,8 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.entry_cache import EntryCache
 from meshpacs.node.outgoing.gate import FindIssuers, Gate, OpenStudy, Withheld, recipient
-from meshpacs.node.outgoing.holder_checks import NOT_NEEDED, CheckResult, HolderChecks
 from meshpacs.node.outgoing.instance_stream import HeldInstances, InstanceStream
+from meshpacs.node.outgoing.late_series_checks import NOT_NEEDED, CheckResult, HolderChecks
 from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
 from meshpacs.node.outgoing.metadata import MetadataFinder, StudyMetadata
 from meshpacs.node.search.finder import Finder, located_at

@@ -29,7 +29,7 @@ from meshpacs.node.outgoing.gate import (
     Recipient,
 )
 from meshpacs.node.replication.attendances import Attendances
-from meshpacs.node.restored.heard_members import HeardMembers
+from meshpacs.node.restored.wait_file import HeardMembers
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 POLL_S = 0.2

@@ -13,8 +13,8 @@ from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.restored.awaited_notes import AwaitedNotes
-from meshpacs.node.restored.heard_members import CHECKLIST
-from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restored.wait_file import CHECKLIST
+from meshpacs.node.restrictions.consent_commands import Consents
 from meshpacs.node.restrictions.list_notes import ListNotes
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions

@@ -17,6 +17,7 @@ from meshpacs.node.outgoing.gate import OtherMember, Recipient
 from meshpacs.node.patients.views import NotAsked, Unsought
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.restrictions.confined import ConfinedStudies
+from meshpacs.node.restrictions.consent_coverage import RecordedConsents
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.earlier_copies import EarlierCopies
 from meshpacs.node.restrictions.emergency_state import EmergencyState
@@ -27,7 +28,6 @@ from meshpacs.node.restrictions.patient_studies import (
     PatientStudies,
     StudiesWhere,
 )
-from meshpacs.node.restrictions.recorded_consents import RecordedConsents
 from meshpacs.node.signed_notes.store import NoteStore
 
 

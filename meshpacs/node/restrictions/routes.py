@@ -1,7 +1,7 @@
 """Routes of the admin API for restrictions and consents."""
 
 from meshpacs.node.core.routes import Routes
-from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.consent_commands import Consents
 from meshpacs.node.restrictions.restrictions import Restrictions
 
 ROUTES = Routes()

@@ -28,7 +28,7 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.rejections.rejections import Rejections
-from meshpacs.node.restrictions.consents import Consents
+from meshpacs.node.restrictions.consent_commands import Consents
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions

@@ -30,7 +30,7 @@ from meshpacs.node.core.config_change import change_settings, written_policy
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.stored_identity import read_stored_identity
-from meshpacs.node.restored.heard_members import mark_unheard
+from meshpacs.node.restored.wait_file import mark_unheard
 from meshpacs.operation.backup.backup import Show, note_coding, note_made, only_backup
 from meshpacs.operation.backup.catalog import open_catalog
 from meshpacs.operation.backup.folder import (

@@ -14,9 +14,9 @@ from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.grants import Grants
 from meshpacs.node.readers.lists import ReaderLists
+from meshpacs.node.replication.copy_permission import OfferCheck
 from meshpacs.node.replication.fetched_cache import FetchedCache
 from meshpacs.node.replication.last_copies import LastCopies
-from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.restrictions.covered_studies import CoveredStudies
 from meshpacs.node.restrictions.earlier_copies import EarlierCopies
 from meshpacs.node.restrictions.opt_outs import OptOuts

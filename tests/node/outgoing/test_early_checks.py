@@ -9,7 +9,12 @@ from meshpacs.dataset.attributes import Level
 from meshpacs.dataset.uids import STUDY_ROOT_FIND
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.outgoing.holder_checks import EARLY_S, GROWING_US, MAX_EARLY_CHECKS, SHARED_S
+from meshpacs.node.outgoing.late_series_checks import (
+    EARLY_S,
+    GROWING_US,
+    MAX_EARLY_CHECKS,
+    SHARED_S,
+)
 from meshpacs.query.parser import parse_query
 from tests.dicom.running_server import PLAIN
 from tests.dicom.scp.retrieving_client import GET_PAIRS, connected, get

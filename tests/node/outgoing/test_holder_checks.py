@@ -8,7 +8,7 @@ from meshpacs.common.errors import Unavailable
 from meshpacs.dicom.scp.sub_operations import CORRECTED, REPLACED, UNCHECKED
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.corrections.patient_corrections import typed_values
-from meshpacs.node.outgoing.holder_checks import SHARED_S
+from meshpacs.node.outgoing.late_series_checks import SHARED_S
 from tests.dicom.running_server import MR
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.outgoing.two_holders import SERIES, with_two_holders

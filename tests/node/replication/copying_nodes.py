@@ -23,8 +23,8 @@ from meshpacs.node.core.seen_states import SeenStates
 from meshpacs.node.core.study_events import StudyEvents
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
+from meshpacs.node.replication.copy_permission import OfferCheck
 from meshpacs.node.replication.excluded_studies import ExcludedStudies
-from meshpacs.node.replication.offer_check import OfferCheck
 from meshpacs.node.replication.replication_state import ReplicationState
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.study_rules import StudyRules

@@ -7,7 +7,7 @@ from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.mesh.protocol.messages import AskConsents, ConsentStates
 from meshpacs.mesh.signed_notes.study_notes import Act
 from meshpacs.node.outgoing.gate import CopyHolder, LinkVisitor, LocalUser, OtherMember, Withheld
-from meshpacs.node.restrictions import consents, earlier_copies
+from meshpacs.node.restrictions import consent_commands, earlier_copies
 from tests.dataset.small_files import instance
 from tests.node.replication.copy_counts import COPYING
 from tests.node.restrictions.test_consents import choose
@@ -133,7 +133,7 @@ async def test_an_owner_names_no_study_without_consent_and_gives_strangers_no_li
 
 async def test_older_releases_keep_showing_copies_and_health_names_them(clinics, monkeypatch):
     nord, sued, _ = clinics
-    for module in (consents, earlier_copies):
+    for module in (consent_commands, earlier_copies):
         monkeypatch.setattr(module, "EARLIER_COPIES_RELEASE", "99.0.0")
     await choose(nord, "opt-in")
     await same_notes(nord, sued)

@@ -12,7 +12,7 @@ from meshpacs.common.problems import Health
 from meshpacs.mesh.transport.link import Connection
 from meshpacs.mesh.transport.relay_quotas import Traffic
 from meshpacs.node.membership.relay_links import RelayTimes
-from meshpacs.node.restored.heard_members import mark_unheard
+from meshpacs.node.restored.wait_file import mark_unheard
 from meshpacs.operation.backup import backup
 from meshpacs.operation.health.views import Verdict
 from tests.node.membership.test_relay_links import HIDDEN

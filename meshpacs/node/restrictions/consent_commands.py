@@ -27,7 +27,7 @@ from meshpacs.node.core.config_change import change_settings
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.patient_links import PatientLinks
 from meshpacs.node.patients.views import PatientLink
-from meshpacs.node.restrictions.recorded_consents import KNOWN_NOTES, RecordedConsents, numbers_in
+from meshpacs.node.restrictions.consent_coverage import KNOWN_NOTES, RecordedConsents, numbers_in
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.restrictions.table import ISSUERS, OPT_IN, DecisionTable, Purpose, read_consents
 from meshpacs.node.restrictions.views import Consent, ConsentView, RestrictionView

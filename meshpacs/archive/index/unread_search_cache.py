@@ -12,7 +12,7 @@ from threading import Lock
 from meshpacs.archive.index import reopenings
 from meshpacs.archive.index.database import IndexDatabase
 from meshpacs.archive.index.report_needs import NEEDS_REPORT, is_owned, set_marks
-from meshpacs.archive.index.reports import COVERED, IMAGE_COUNT, IS_REPORTED
+from meshpacs.archive.index.reported_or_unread import COVERED, IMAGE_COUNT, IS_REPORTED
 from meshpacs.common.ids import NodeId
 from meshpacs.query.reported_images import Reopening
 
