@@ -80,7 +80,6 @@ nav:
           - own-protocols.md
           - own-policies.md
   - Reference:
-      - special-cases.md
       - commands.md
       - settings.md
       - typed-values.md

@@ -12,6 +12,11 @@ INDEX = "index"
 
 PAGES_OUTSIDE_DOCS = ("CHANGES.md", "CONTRIBUTING.md")
 
+ALIASES = {
+    "special-cases": "troubleshooting",
+}
+"""Names of pages that a release had, each with the page that is shown instead."""
+
 _PACKAGE = Path(__file__).parents[1]
 ROOT = _PACKAGE / "manual" if (_PACKAGE / "manual").is_dir() else _PACKAGE.parent
 
@@ -20,6 +25,12 @@ def manual_pages() -> dict[str, Path]:
     """The Markdown file of each page, by the page's name."""
     files = [*sorted(ROOT.glob("docs/*.md")), *(ROOT / name for name in PAGES_OUTSIDE_DOCS)]
     return {page_name(file.name): file for file in files}
+
+
+def find_page(link: str) -> Path | None:
+    """The Markdown file of the page that a name, an alias or a link means."""
+    name = page_name(link)
+    return manual_pages().get(ALIASES.get(name, name))
 
 
 def manual_pictures() -> dict[str, Path]:

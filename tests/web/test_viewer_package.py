@@ -147,6 +147,6 @@ def test_the_debian_package_is_built_with_names_that_exist():
 
 
 def test_the_manual_and_the_set_up_name_the_tested_version():
-    for name in ("docs/install.md", "docs/special-cases.md", "scripts/setup"):
+    for name in ("docs/install.md", "scripts/setup"):
         named = re.findall(r"app[@-](\d+\.\d+\.\d+)", (PROJECT / name).read_text("utf-8"))
         assert set(named) == {viewer_package.tested_version()}

@@ -7,7 +7,7 @@ import click
 
 from meshpacs.cli.main import meshpacs
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.manual import INDEX, manual_pages, page_name
+from meshpacs.common.manual import INDEX, find_page, manual_pages, page_name
 
 COMMANDS = {"Node": {"help": "Read the manual."}}
 
@@ -23,16 +23,16 @@ def help_(words: tuple[str, ...]) -> None:
 
     Example: meshpacs help troubleshooting
     """
-    pages = manual_pages()
     name = page_name("-".join(words))
     if not words:
         _list_pages()
-    elif name in pages:
-        click.echo_via_pager(pages[name].read_text(encoding="utf-8"))
+    elif page := find_page(name):
+        click.echo_via_pager(page.read_text(encoding="utf-8"))
     elif meshpacs.get_command(click.get_current_context(), words[0]):
         meshpacs.main([*words, "--help"], prog_name="meshpacs", standalone_mode=False)
     else:
-        similar = [page for page in pages if name in page] or get_close_matches(name, pages)
+        pages = manual_pages()
+        similar = [known for known in pages if name in known] or get_close_matches(name, pages)
         guess = f"Did you mean `meshpacs help {similar[0]}`? " if similar else ""
         raise LocalFault(
             f"The manual has no page {' '.join(words)!r}.", f"{guess}`meshpacs help` lists all."

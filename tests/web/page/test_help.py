@@ -34,6 +34,10 @@ async def test_a_guide_and_its_pictures_need_no_sign_in(browser):
     assert picture.body.startswith(b"\x89PNG")
 
 
+async def test_the_name_of_a_former_page_shows_its_successor(browser):
+    assert b"Troubleshooting" in (await browser.get("/help/special-cases")).body
+
+
 async def test_no_file_outside_the_manual_is_served(browser):
     for path in ("pyproject.toml", "LICENSE", "pictures/..", "pictures/..%5C..%5CLICENSE"):
         assert (await browser.get(f"/help/{path}")).status == 404

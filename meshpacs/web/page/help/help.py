@@ -9,7 +9,7 @@ from starlette.responses import FileResponse, Response
 
 from meshpacs import __version__
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.manual import INDEX, manual_pages, manual_pictures, page_name
+from meshpacs.common.manual import INDEX, find_page, manual_pictures
 from meshpacs.web.page.help.articles import read_article
 from meshpacs.web.page.help.search import MAX_QUERY_CHARACTERS, search_manual
 from meshpacs.web.page.view_base import Views, get, media_type_of, redirect
@@ -39,8 +39,7 @@ class HelpViews(Views):
     @get("/help/{name}", role=None)
     async def show(self, request: Request) -> Response:
         """Show a page of the manual."""
-        pages = await trio.to_thread.run_sync(manual_pages)
-        file = pages.get(page_name(request.path_params["name"]))
+        file = await trio.to_thread.run_sync(find_page, request.path_params["name"])
         if file is None:
             return self._not_found(request)
         article = await trio.to_thread.run_sync(read_article, file)
