@@ -95,7 +95,7 @@ def _paragraphs(help_text: str) -> Iterator[str]:
             example = textwrap.dedent(paragraph.split("\b\n")[-1])
             yield textwrap.indent(example, "    ")
         else:
-            yield _wrapped(_markdown(paragraph))
+            yield wrapped(_markdown(paragraph))
 
 
 def _spelling(option: click.Option, context: click.Context) -> str:
@@ -117,7 +117,7 @@ def _option_item(option: click.Option, context: click.Context) -> str:
         sentences.append(f"Range: `{extra['range']}`.")
     if option.multiple and "repeat" not in option.help.lower():
         sentences.append("Can be repeated.")
-    return _wrapped(f"- `{_spelling(option, context)}`: {' '.join(sentences)}", indent="  ")
+    return wrapped(f"- `{_spelling(option, context)}`: {' '.join(sentences)}", indent="  ")
 
 
 def _markdown(text: str) -> str:
@@ -135,7 +135,7 @@ def _markdown(text: str) -> str:
     return MARKED_UP.sub(marked_up, " ".join(text.split()))
 
 
-def _wrapped(text: str, indent: str = "") -> str:
+def wrapped(text: str, indent: str = "") -> str:
     """Break lines only before a letter or code, since "1." or "-" would begin a list."""
     first, *pieces = re.split(r" (?=[A-Za-z`])", text)
     rows = [first]

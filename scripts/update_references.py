@@ -1,4 +1,4 @@
-"""Writes the pages of docs/ on commands, settings and the home, and tables in other pages.
+"""Writes the pages of docs/ on commands, JSON, settings and the home, and tables in other pages.
 
 Run it with `.venv/bin/python scripts/update_references.py`.
 """
@@ -11,6 +11,7 @@ from pathlib import Path
 import architecture_tables
 import command_reference
 import conformance_tables
+import json_reference
 import route_tables
 from meshpacs.common.home_layout import HOME_FILES, IfDamaged
 from meshpacs.node.core.config import SETTINGS, Config
@@ -43,6 +44,7 @@ def pages() -> dict[Path, str]:
         DOCS / name: "\n".join((GENERATED, *lines)) + "\n"
         for name, lines in (
             ("commands.md", command_reference.lines()),
+            ("json-output.md", json_reference.lines()),
             ("settings.md", _settings_page()),
             ("home.md", _home_page()),
         )

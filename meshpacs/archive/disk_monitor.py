@@ -59,7 +59,7 @@ class DiskState(StrEnum):
     STUCK = "stuck"
     """The disk does not answer."""
     MISSING = "missing"
-    """The archive's folder is not the one that this node has used."""
+    """The archive's disk is not mounted, or is not the one that this node has used."""
 
 
 class Disk(Frozen):

@@ -38,7 +38,7 @@ class SeriesView(Frozen, kw_only=True):
     why: Why | None
     """The reason, if the series is left out."""
     missing: tuple[str, ...] = ()
-    """The purposes for which converters will lack dropped private values; see `private.py`."""
+    """The purposes for which converters will lack dropped private values."""
     suspects: tuple[Box, ...] = ()
     """Places where OCR suspects text. They are not masked, and the series waits for a person."""
     lost: tuple[str, ...] = ()
@@ -62,7 +62,7 @@ class LeftOutView(Frozen):
     modality: str = ""
     description: str = ""
     series: str = ""
-    """The id of a `SeriesView`, if a decision can include the series again."""
+    """The `id` of the series, if a decision can include it again."""
 
 
 class ReviewView(Frozen, kw_only=True):

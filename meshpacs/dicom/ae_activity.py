@@ -22,7 +22,7 @@ class AeActivity(Frozen):
     last_refusal_us: Micros
     refused_host: str
     refused_why: str
-    """A value of `RecentCaller.refusal`."""
+    """Why the AE was last refused: the `refusal` of a recent caller, such as `address`."""
 
 
 def activity_of(

@@ -99,7 +99,7 @@ class CommitmentsView(Frozen):
     open: int = 0
     given_up: int = 0
     transactions: tuple[TransactionView, ...] = ()
-    """The oldest open and given-up requests."""
+    """The oldest 50 open and given-up requests."""
     repaired: str = ""
     """The repair that was made at the last start, as a sentence; empty if there was none."""
 

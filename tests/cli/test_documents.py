@@ -1,5 +1,6 @@
 """docs/json-output.md and docs/admin-api.md name every JSON key, every state and every route."""
 
+import ast
 import re
 from enum import StrEnum
 from pathlib import Path
@@ -7,6 +8,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import fields
 
+import command_reference
+from json_documents import DOCUMENTS
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.archive.file_import.views import ImportSummary
 from meshpacs.common.fetch_results import FetchDone
@@ -85,6 +88,28 @@ WORDS = set(re.findall(r"[a-z_0-9]+", " ".join(re.findall(r"`([^`]+)`", PAGE))))
 def test_every_key_is_documented(view: type) -> None:
     missing = {field.name for field in fields(view)} - WORDS - {"names"}
     assert not missing
+
+
+def test_every_command_that_prints_json_has_a_document() -> None:
+    usages = [line for line in command_reference.lines() if re.match(r"Usage: .*--json", line)]
+    name = re.compile(r"[a-z][a-z0-9-]*(?: [a-z][a-z0-9-]*)*")
+    commands = {name.findall(usage.removeprefix("Usage: `meshpacs"))[0] for usage in usages}
+    headings = ", ".join(heading for group in DOCUMENTS.values() for heading in group)
+    assert "dicom ae add" in commands
+    assert commands == set(re.findall(rf"(?:^|, )({name.pattern})", headings))
+
+
+def test_every_key_that_a_command_writes_into_its_answer_is_documented() -> None:
+    answers = [
+        call.args[0]
+        for file in (Path(__file__).parents[2] / "meshpacs" / "cli").rglob("*.py")
+        for call in ast.walk(ast.parse(file.read_text(encoding="utf-8")))
+        if isinstance(call, ast.Call) and ast.unparse(call.func) == "Answer"
+    ]
+    parts = [part for answer in answers for part in ast.walk(answer) if isinstance(part, ast.Dict)]
+    keys = {key.value for part in parts for key in part.keys if isinstance(key, ast.Constant)}
+    assert "restarted" in keys
+    assert not keys - WORDS
 
 
 @pytest.mark.parametrize(

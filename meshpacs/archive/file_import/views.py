@@ -54,7 +54,7 @@ class ImportSummary(Frozen):
     """Size of the stored files."""
     finished: bool
     left_out: int = 0
-    """Skipped files that are erased, damaged or inactive in another node's archive."""
+    """Skipped files of an old home that are erased, damaged, inactive or without a known owner."""
     restricted: int | None = None
     """Restricted patients that were taken over from old homes; None if there was no old home."""
     opted_out: int = 0

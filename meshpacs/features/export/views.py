@@ -103,9 +103,12 @@ class ArchiveExportView(Mutable):
     left_out: dict[OmissionKind, int] = field(default_factory=dict)
     """The number of studies with each kind of omission."""
     faults: list[Omission] = field(default_factory=list)
-    """The first of the omissions that make the export incomplete."""
+    """The first 20 of the omissions that make the export incomplete."""
     reused: int = 0
-    """Exported instances whose SOP Instance UID another instance has, too."""
+    """Exported instances whose SOP Instance UID another instance has, too.
+
+    They are in `REUSED/`.
+    """
     decisions: int = 0
     """Rows of decisions.csv."""
     edited_table: str = ""

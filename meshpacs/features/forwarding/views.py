@@ -14,7 +14,7 @@ class State(StrEnum):
     WAITING = "waiting"
     """The node sends it as soon as it can."""
     WITHHELD = "withheld"
-    """The gate does not let it go to this destination."""
+    """It may not go there, as when it is restricted, unreleased or without consent."""
     REFUSED = "refused"
     """The destination has refused some instances, which wait for staff."""
     HELD = "held"
@@ -46,6 +46,7 @@ class RuleView(Frozen, kw_only=True):
     keys: tuple[str, ...]
     sender: str
     quiet_s: float | None
+    """None if the setting applies."""
     inside_clinic: bool
     receiving: int
     waiting: int
@@ -59,7 +60,7 @@ class RuleView(Frozen, kw_only=True):
     reasons: tuple[str, ...]
     """Why studies are not sent."""
     studies: tuple[StudyView, ...]
-    """Some studies of each state, if the rule was asked for by its name."""
+    """The newest 50 studies of each state, if the rule was asked for by its name."""
 
 
 class AddedRule(Frozen, kw_only=True):

@@ -83,7 +83,7 @@ class VerificationView(Frozen):
     studies: int
     """Studies compared so far."""
     findings: dict[str, int]
-    """The count for each `Finding`.
+    """The count for each kind of finding.
 
     It counts instances, except for `not_compared` and findings about patients, which count studies.
     """
@@ -118,15 +118,16 @@ class MigrationView(Frozen, kw_only=True):
     expected_bytes: int | None = None
     """Bytes of the whole source, estimated from the copied studies."""
     remaining_us: Micros | None = None
+    """None if unknown."""
     fits: bool = True
     """Whether the disk is expected to have space for the rest."""
     obstacle: str = ""
     """Why the migration waits: the source does not answer, or the disk is full."""
     failures: tuple[FailedStudy, ...] = ()
-    """The newest failures; the report has all."""
+    """The newest 20 failures; the report has all."""
     verification: VerificationView | None = None
     remarks: dict[str, int] = field(default_factory=dict)
-    """Studies by `Remark`, if there are any."""
+    """The number of studies with each remark, if there are any."""
     remarked: dict[str, tuple[FailedStudy, ...]] = field(default_factory=dict)
     """The first studies with a remark; the report has all."""
     undecided: int = 0

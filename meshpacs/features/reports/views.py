@@ -87,13 +87,15 @@ class ReportView(Frozen, kw_only=True):
     number: int = 0
     """Counts the reports of a study in the order in which they were stored."""
     key_views: KeyViews = ()
+    """For each key image, how it was shown, or None."""
     coverage: str = ""
-    """The images that the report covers, as `query/reported_images.py` writes them."""
+    """The images that the report covers."""
     is_program_result: bool = False
     """Another program has made the document, and it is not final. So it is not the report."""
     program: str = ""
     """The manufacturer and model of the other program that has made the document."""
     key_versions: tuple[KeyVersion, ...] = ()
+    """The versions that the key images had when the report was stored."""
 
 
 class StudyReports(Frozen, kw_only=True):
@@ -122,4 +124,4 @@ class DraftView(Frozen):
     seen_images: dict[str, int] = field(default_factory=dict)
     """For each series, by its UID, how many images the user had when last saving."""
     seen_patient: str = ""
-    """The `patient_digest` of the study when the user began."""
+    """A digest of the study's patient when the user began."""

@@ -54,8 +54,9 @@ class AuditEntriesView(Frozen):
     """Entries of audit logs."""
 
     accesses: tuple[AccessView, ...]
+    """The last 10,000 entries."""
     clinics: tuple[AccessClinicView, ...] = ()
-    """The other clinics that were asked."""
+    """The other clinics that were asked, as with `--everywhere`."""
 
 
 class AccessCheckView(Frozen):

@@ -94,6 +94,7 @@ class PatientCorrectionView(Frozen):
     has_results: bool = False
     """Whether practice software had got results of the studies."""
     results_withdrawn: bool = False
+    """Whether the withdrawal of those results is queued."""
     two_patients: tuple[str, ...] = ()
     """The corrected studies that now have two patients."""
     still_merged: tuple[str, ...] = ()

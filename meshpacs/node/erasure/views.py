@@ -125,11 +125,15 @@ class ErasureView(Frozen):
     """The member that has erased the study."""
     name: str
     reason: str
+    """`wrong-patient`, `faulty`, `requested` (by the patient), `expired`, `test` or `other`."""
     at_us: Micros
     delete_us: Micros
     """When the hidden copies are deleted."""
     state: str
-    """`applies`, `waiting` (for a founder), `stopped` or `held`."""
+    """`applies`, `waiting` (for a founder), `stopped` or `held`.
+
+    An erasure is `held` only if a legal hold has cancelled it under 0.2.0.
+    """
     receipts: tuple[ReceiptView, ...]
     instances: int = 0
     """The number of erased instances; 0 if it is about the whole study."""
@@ -141,6 +145,7 @@ class ErasureView(Frozen):
     studies: int = 1
     """More than 1 for a batch of expired studies, which has no `study_uid`."""
     returned: ReturnedView | None = None
+    """None unless the study was sent again."""
     moved: MovedPart | None = None
     """Set if the erasure is half of a move that this clinic has made. It cannot be stopped."""
 
@@ -226,6 +231,7 @@ class HoldView(Frozen):
     """The member that placed the legal hold."""
     name: str
     reason: str
+    """`retention`, `legal` or `other`."""
     at_us: Micros
     erased: bool = False
     """Whether instances of the study are erased. They stay hidden, and are not deleted."""

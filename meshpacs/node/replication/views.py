@@ -39,7 +39,7 @@ class CopyMemberView(Frozen):
     failing: bool = False
     """Whether the disk of the member's archive is missing."""
     outdated: bool = False
-    """Whether the member's release ignores the `copies.members` of other clinics."""
+    """Whether the member's release is too old to link with this node."""
     unreachable: bool = False
     """Whether this node's last dial to the member failed. `online` can be an hour old."""
     additions: int = 0
@@ -98,6 +98,7 @@ class StudyAtRisk(Frozen):
 
     study_uid: str
     risk: Risk
+    """The key of `copies` with this name counts such studies; for `once` that is `only_here`."""
     holders: tuple[str, ...] = ()
     """The clinics that have the study, or a part of it."""
     study_date: str = ""
@@ -159,12 +160,16 @@ class CopiesView(Frozen):
     nowhere_else: int = 0
     """Studies that are here and have no counted copy elsewhere, including restricted ones."""
     delay_limit: DelayLimitView = DelayLimitView()
+    """The speeds of copies and prefetches, with packet headers.
+
+    Each is None unless the connection's delay limits it now.
+    """
     out_of_reach: int = 0
     """Coordinated studies that are not here, and none of whose holders can supply them now."""
     restricted: int = 0
     """Coordinated studies that are here, and of which other clinics may keep no copy."""
     at_risk: tuple[StudyAtRisk, ...] = ()
-    """The requested part of the list of studies at risk. Only `StudiesAtRisk` names patients."""
+    """The requested part of the list of studies at risk. A study with two risks is listed twice."""
     at_risk_more: int = 0
     """Entries that follow this part."""
     at_risk_hidden: int = 0
@@ -192,7 +197,7 @@ class PopularStudyView(Frozen, kw_only=True):
     cached: int
     """Further clinics that have fetched it, and have not dropped it from their caches."""
     reason: str
-    """A `CopyReason`, in lower case."""
+    """`least`, `demand`, `most`, `copying`, `no_place` or `surplus`."""
 
 
 class PopularView(Frozen):

@@ -43,8 +43,12 @@ class RestrictionView(Frozen):
     absent: int = 0
     """Restricted studies that are not in this archive."""
     absent_studies: tuple[str, ...] = ()
+    """The UIDs of the `absent` studies."""
     foreign_owners: tuple[str, ...] = ()
-    """Other clinics that own studies here with this Patient ID, which are not restricted."""
+    """Other clinics that own studies with this Patient ID, which are not restricted.
+
+    In the list of all restrictions, only studies in this archive count.
+    """
     moved: tuple[MovedStudy, ...] = ()
     other_owners: tuple[str, ...] = ()
     """Clinics that have received one of the studies, too, and have not restricted it."""

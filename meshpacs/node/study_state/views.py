@@ -103,7 +103,9 @@ class StudyStateView(Frozen):
     lost_at: tuple[str, ...] = ()
     """Clinics that have lost instances of the study."""
     restricted_by: tuple[str, ...] = ()
+    """Clinics that have restricted the study."""
     erased_by: tuple[str, ...] = ()
+    """Clinics that have erased the study."""
     erased: int = 0
     """Single instances that were erased. The other counts do not include them."""
     held_by: tuple[str, ...] = ()

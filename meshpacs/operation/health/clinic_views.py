@@ -25,7 +25,7 @@ class KindView(Frozen):
     """A kind of problem that a clinic has."""
 
     kind: str
-    """A `ProblemKind` in lower case, or `code_N` for one of a newer release."""
+    """The kind of problem (PROTOCOL 2.9) in lower case, or `code_N` for one of a newer release."""
     label: str
     """The kind in a few words, for users."""
     level: Health
@@ -37,7 +37,7 @@ class ClinicProblem(Problem):
     clinic: str = ""
     """The name of the clinic that has it; empty for the whole mesh."""
     kind: str = ""
-    """As in `KindView`."""
+    """As in the `kinds` of a clinic."""
     reporters: tuple[str, ...] = ()
     """The clinics that see it at another clinic or in the mesh; empty for a clinic's own."""
 
@@ -52,14 +52,17 @@ class ClinicView(Frozen, kw_only=True):
     summary: str
     """The level in words, or why it is unknown."""
     level: Health | None = None
-    """None, for unknown, unless the state is `CURRENT`."""
+    """The level is None, for unknown, unless the state is `current`."""
     last_level: Health | None = None
-    """None if there is no report."""
+    """The level in the clinic's last report; None if there is no report."""
     reported_us: Micros = 0
     before_start: bool = False
     """Whether the report came before this node's start, so that newer ones may have been missed."""
     unsettled: tuple[str, ...] = ()
-    """Kinds of problems that the clinic cannot rule out yet, so soon after its start."""
+    """Kinds of problems that the clinic cannot rule out in its first hour.
+
+    Their alerts do not end yet.
+    """
     kinds: tuple[KindView, ...] = ()
     """The problems of the clinic's `health`, the worst first."""
     disk_free_bytes: int | None = None

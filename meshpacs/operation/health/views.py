@@ -199,6 +199,7 @@ class PingView(Frozen, kw_only=True):
     finding: Problem
     steps: tuple[PingStepView, ...]
     route: Route | None
+    """How the link was made. `relayed` includes hole punching."""
     connection: Connection | None
     relay: str
     """The name of the member that has passed the call on; empty for a dialled link."""
@@ -221,7 +222,10 @@ class QueryCopyView(Frozen):
     children: tuple[NodeId, ...]
     """Members to which the copy was forwarded, in this order."""
     unreached: tuple[NodeId, ...] = ()
-    """Members that did not answer in time, or that the children reported as unreached."""
+    """Members that did not answer in time, or that the children reported as unreached.
+
+    They are asked directly.
+    """
     pruned: int = 0
     """Neighbours to which the copy was not forwarded, because they get the query another way."""
 
@@ -266,13 +270,16 @@ class ArchiveView(Frozen):
     disk_keep_free_bytes: int = 0
     """Part of the free space that instances may not use."""
     disk_sync_p95_us: int | None = None
-    """95th percentile of the latest durable writes; None after only a few."""
+    """95th percentile of the time until a write is durable, in the last five minutes.
+
+    It is None after only a few writes.
+    """
     checked: bool = True
     """Whether all files have been compared with the index since the start."""
     text_index: TextIndexView | None = None
     """The state of the text index; None if it cannot be read."""
     verified_us: Micros = 0
-    """When the periodic check last ended a pass over all images."""
+    """When the periodic check last ended a pass over all images; None before the first."""
     disk_use: DiskUse | None = None
     """What fills the disk; None if it was not measured."""
     tally: Tally | None = None
@@ -296,7 +303,7 @@ class NodeView(Frozen):
     """The facts about this node, without a verdict on it."""
 
     troubles: tuple[Problem, ...]
-    """The problems that these facts show."""
+    """The problems of the node."""
     node: NodeId
     name: str
     version: str
@@ -327,6 +334,8 @@ class StatusView(NodeView, kw_only=True):
 
     level: Health
     notes: tuple[Problem, ...] = ()
+    """As in `health`."""
     uncopied: bool = False
+    """As in `health`."""
     risks: tuple[Problem, ...] = ()
     """The `troubles` with backups, which do not change the exit code of `status`."""

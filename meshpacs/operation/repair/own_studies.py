@@ -48,11 +48,13 @@ class OwnStudiesView(Frozen):
     """This clinic's studies of which only other members still have some images."""
 
     studies: tuple[str, ...]
+    """The UIDs of the own studies that only other clinics have."""
     complete: bool
     """Whether all members have answered."""
     unheard: tuple[str, ...] = ()
     """The names of the members that have not answered."""
     unlisted: tuple[UnlistedImages, ...] = ()
+    """Copies with images that no manifest lists."""
     away_until_us: dict[str, Micros] = field(default_factory=dict)
     """The announced return of each `unheard` member that is away."""
 

@@ -54,7 +54,7 @@ class Filters(Frozen):
     sort: str = "-date"
     """The column to sort by, with a leading minus for descending order."""
     report: str = ""
-    """One of `FILTERS`, or empty for any."""
+    """The state of the report; empty for any."""
     ours: bool = False
     """With `here`: only the studies that this clinic owns, without copies."""
 
