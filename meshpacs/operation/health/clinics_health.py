@@ -1,4 +1,9 @@
-"""`ClinicsHealth`: collects and keeps the health reports of other clinics (PROTOCOL 2.9)."""
+"""`ClinicsHealth`: collects and keeps the health reports of other clinics (PROTOCOL 2.9).
+
+Members send their reports unasked. A node asks only after its start, after a member's absence, and
+when a report is overdue. A founder then asks all members, and others only those whose report they
+have.
+"""
 
 from collections import Counter
 from collections.abc import Collection

@@ -95,7 +95,11 @@ class MemberConditions(Component):
     def _lost_relays(
         self, member: Member, seen: Mapping[NodeId, Observation]
     ) -> tuple[NodeId, ...]:
-        """A member's relays, if this node needs one to reach it, and can reach none of them."""
+        """A member's relays, if this node needs one to reach it, and can reach none of them.
+
+        Such a member's silence counts neither as its dropout, nor as evidence about this node's own
+        connection.
+        """
         control = self._context.connections.control(member.node)
         is_dialled = control is not None and control.called_through is None
         if is_dialled or self._context.node in member.relays:

@@ -155,6 +155,12 @@ class MemberMonitor(Component):
         return min([POLL_S, *(r.due_s - now_s for r in records.values() if r.checking is None)])
 
     def _plan_checks(self, *, has_returned: bool) -> None:
+        """Schedule the checks that no hint calls for.
+
+        All members that are not neighbours are checked when this node gets its first link, or has
+        lost a neighbour that should be online. Members with a problem are checked every
+        `RECHECK_S`, and a random member every `SAMPLE_S`.
+        """
         now_s = trio.current_time()
         records = self._records.by_node
         checked = {

@@ -1,7 +1,8 @@
 """`PathMonitor`: finds faults between members that answer: blocked transfers, and a split.
 
-It sends nothing in a healthy mesh. A path is probed only after a sign of trouble, and a split is
-first suspected from the lists of neighbours that `MemberMonitor` already has (PROTOCOL 2.8).
+It sends nothing in a healthy mesh. A path is probed only after a failed transfer or a dropout, and
+every `RECHECK_S` while it is blocked. The first blockage makes the node probe all members. A split
+is first suspected from the lists of neighbours that `MemberMonitor` already has (PROTOCOL 2.8).
 """
 
 from collections import Counter

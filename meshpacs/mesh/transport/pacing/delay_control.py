@@ -14,6 +14,11 @@ It differs from LEDBAT in four ways:
   queue every few seconds, and climbing back would take longer than its pauses.
 - It never starves. A delay that stays although copies have nearly stopped has another cause: a
   competing upload, a longer route, noise, or a busy neighbour. It is tolerated for a while.
+
+Copies use the pauses of a streamed video if these last about a second or more. They can keep the
+queue full for up to `TOLERATED_S` after another long upload has ended, and fill it a second time
+after the bandwidth has fallen. Below about 0.4 Mbit/s, `FLOOR_BYTES_S` is too near the bandwidth to
+keep the queue short.
 """
 
 import math

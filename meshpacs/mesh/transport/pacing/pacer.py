@@ -8,7 +8,8 @@ Each step of such a link passes two token buckets, which all these links of a no
   the same building skip it.
 
 While a modality sends images, the links also rest for a part of each second, which frees the same
-share of the processor at any bandwidth.
+share of the processor at any bandwidth. JPEG-LS is neither used nor offered meanwhile. Copies never
+stop, because a long transfer from an old archive would leave new studies without a copy.
 """
 
 import math
