@@ -1,4 +1,4 @@
-"""The tables of docs/architecture.md, from the import contracts and the docstrings of packages.
+"""The layers in docs/architecture.md, from the import contracts and the docstrings of packages.
 
 `update_references.py` writes them.
 """
@@ -17,18 +17,12 @@ Row = tuple[str, ...]
 def tables() -> dict[str, list[Row]]:
     """The rows of each table, by its name. The first row is the heading."""
     heading = ("layer", "part", "contents")
-    return {
-        "layers": [heading, *_parts(ROOT, "meshpacs", "meshpacs.mesh")],
-        "core": [heading, *_parts(ROOT, "meshpacs.node")],
-        "operation": [heading, *_parts(ROOT, "meshpacs.operation")],
-        "features": [heading, *_parts(ROOT, "meshpacs.features")],
-        "simulator": [heading, *_parts(ROOT / "sim", "meshpacs_sim")],
-    }
+    return {"layers": [heading, *_parts("meshpacs", "meshpacs.mesh")]}
 
 
-def _parts(source: Path, package: str, *expanded: str) -> Iterator[Row]:
+def _parts(package: str, *expanded: str) -> Iterator[Row]:
     """A row for each part of a package, and for the parts of the `expanded` ones among them."""
-    folder = source.joinpath(*package.split("."))
+    folder = ROOT.joinpath(*package.split("."))
     for number, name in _layers(package):
         yield str(number), *_described(folder, name)
         if f"{package}.{name}" in expanded:
