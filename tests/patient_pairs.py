@@ -8,7 +8,7 @@ import pytest
 
 from meshpacs.query.same_person import Demographics
 
-MANUAL = Path(__file__).parents[1] / "docs" / "conformance.md"
+MANUAL = Path(__file__).parents[1] / "docs" / "patient-matching.md"
 
 
 class Pair(NamedTuple):

@@ -2,7 +2,7 @@
 
 This is the only comparison of patients. A caller chooses what doubt means for it: filing and
 sending wait for staff, withholding applies, and erasing does not. The table in
-docs/conformance.md has a pair for each reason, and the tests read it.
+docs/patient-matching.md has a pair for each reason, and the tests read it.
 """
 
 import re
