@@ -2,6 +2,9 @@
 
 Holders say in their rows whether a final report covers a study's images. Drafts and undelivered
 reports are known only here.
+
+Only the owner knows its doctors' marks, and that a replaced image, an order or a question has
+reopened a study. So another clinic's list follows these only while the owner answers.
 """
 
 from collections import Counter
