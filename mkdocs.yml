@@ -66,6 +66,7 @@ nav:
       - Protect patients:
           - patients-and-privacy.md
           - patient-data.md
+          - patient-matching.md
           - restrictions.md
           - erasure.md
       - Research and teach:
