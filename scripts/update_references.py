@@ -29,7 +29,7 @@ Each key is shown with its default."""
 HOME_INTRODUCTION = """\
 The *home* is a node's data directory. Only the node's user may read it.
 
-- **Backup:** a [backup](reliability.md#protected-files) never gives up its good copy of a
+- **Backup:** a [backup](backup-and-restore.md#protected-files) never gives up its good copy of a
   *protected* file. It also has all files that you put into the home.
 - **If damaged:** the headings say what happens. In the first two cases the file stays as it is
   until you replace or delete it. A missing file counts as empty, unless it is *required*.
