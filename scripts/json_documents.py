@@ -293,7 +293,7 @@ STUDIES = {
     "export --all": Keys(
         ArchiveExportView,
         note="An export by search keys has the same document. See also "
-        "[what an export leaves out](reliability.md#what-an-export-leaves-out).",
+        "[what an export leaves out](leave.md#what-an-export-leaves-out).",
     ),
     "share": Keys(
         "link id study_uid by created_us until_us code download opened_us",
