@@ -16,7 +16,7 @@ from meshpacs.node.outgoing.gate import CollectionReader, CopyHolder, LinkVisito
 from meshpacs.node.worklist.practice_file import Source
 from tests.node.readers.practices import ANNA, OTHER, STUDY, image, listed, practices, receive
 from tests.node.replication.test_absences import absence, stop_cleanly
-from tests.node.restrictions.test_consents import choose
+from tests.node.restrictions.test_consent_commands import choose
 from tests.node.restrictions.test_covered_studies import restored
 from tests.operation.backup.backed_up_nodes import save
 from tests.operation.backup.test_old_home_import import correct

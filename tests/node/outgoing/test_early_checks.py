@@ -20,7 +20,7 @@ from tests.dicom.running_server import PLAIN
 from tests.dicom.scp.retrieving_client import GET_PAIRS, connected, get
 from tests.dicom.scp.test_c_find import find
 from tests.mesh.fetching.fetch_nodes import STUDY
-from tests.node.outgoing.test_holder_checks import PATHS, simulated
+from tests.node.outgoing.test_late_series_checks import PATHS, simulated
 from tests.node.outgoing.two_holders import SERIES, with_two_holders
 from tests.node.readers.practices import image, practices, receive
 from tests.waiting import until

@@ -7,7 +7,7 @@ import pytest
 from meshpacs.node.core.config_change import change_settings
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.readers.practices import ANNA, image, listed, practices, receive
-from tests.node.restrictions.test_consents import choose, restored, same_notes, save
+from tests.node.restrictions.test_consent_commands import choose, restored, same_notes, save
 from tests.operation.backup.backed_up_nodes import lose_and_restore
 from tests.waiting import until
 

@@ -10,7 +10,7 @@ from meshpacs.node.outgoing.gate import CopyHolder, LinkVisitor, LocalUser, Othe
 from meshpacs.node.restrictions import consent_commands, earlier_copies
 from tests.dataset.small_files import instance
 from tests.node.replication.copy_counts import COPYING
-from tests.node.restrictions.test_consents import choose
+from tests.node.restrictions.test_consent_commands import choose
 from tests.node.restrictions.test_covered_studies import FIRST, SECOND, held, notes, receive
 from tests.node.whole_nodes import local_mesh, uids
 from tests.operation.backup.test_old_home_import import correct, same_notes
