@@ -149,7 +149,7 @@ def _zip_with_damage(method):
     packed = io.BytesIO()
     names = ("pixels", "longer", "shorter", "header", "start", "sound")
     with zipfile.ZipFile(packed, "w", method, compresslevel=0) as file:  # any pixels inflate
-        for number, name in enumerate(names, 20 + method * 10):
+        for number, name in enumerate(names, 400 + method * 10):
             file.writestr(name, instance(number, study=HERE, size=200_000))
         file.getinfo("longer").file_size -= 1
         file.getinfo("shorter").file_size += 1
