@@ -87,7 +87,9 @@ class ListNotes(Component):
             entries = self._stricter(field, former[last], self._entries(field))
             await self._take_over(field, entries, fact, last)
         if (present := self._entries(field)) != versions[newest]:
-            number = max(self._store.now_s, newest + 1, applied + 1)
+            # The lists have one version, their highest number, so each change must raise that.
+            highest = max(self._applied(SETTINGS[each].key) for each in FIELDS)
+            number = max(self._store.now_s, newest + 1, highest + 1)
             listed = sorted(present)
             await run(self._table.set_fact, key, [str(number)])  # a crash may leave half a list
             for at in range(0, len(listed) or 1, NOTE_ENTRIES):

@@ -106,6 +106,19 @@ async def test_a_snapshot_does_not_publish_its_earlier_lists(tmp_path):
         assert (record.destinations, record.blocked) == (("FIRST",), newest.record.blocked)
 
 
+async def test_two_lists_that_change_in_one_second_get_two_versions(tmp_path, monkeypatch):
+    async with practices(tmp_path) as three:
+        west = three.west
+        store = west.service.list_notes._store
+        monkeypatch.setattr(type(store), "now_s", store.now_s + 10)
+        versions = []
+        for change in ({"blocked": ("Sued",)}, {"browse": ("Nord",)}):
+            await three.change(west, **change)
+            await west.service.list_notes.worker.catch_up()
+            versions.append(west.context.roster.record(west.context.node).record.lists_version)
+        assert versions[0] < versions[1]
+
+
 async def test_a_holder_without_consent_returns_only_the_owners_part(tmp_path, hides):
     async with practices(tmp_path, hides=hides) as three:
         west, nord = three.west, three.nord
