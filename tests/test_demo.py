@@ -110,7 +110,7 @@ def test_the_demo_shows_the_mesh_briefly_and_its_logs_name_no_patient(tmp_path: 
         "popular head CT +Lakeside, Old Town, Riverside +found +found",
         "rare bone scan +Lakeside, Old Town +missed +found",
         "finds 11 of 13 studies",
-        r"Harbour \w+ +fine",
+        r"Harbour \w+ +(fine|degraded +Lakeside)",  # once it has found that clinic absent
         r"Hillside \w+ +unknown +not shared",
         "Lakeside Hospital +unknown +no answer",
         "2 studies back",

@@ -57,7 +57,7 @@ BUGS: dict[str, tuple[Any, str, str, str, str, tuple[str, ...], int]] = {
     "the coordinator agrees to every removal": (
         LeaseTable,
         "release",
-        "if self._leased_others(number, holder, now_s) >= self.least:",
+        "if len(self._leased_others(number, holder, now_s)) >= self.least:",
         "if True:",
         "EnoughOthersStay",
         ("full", "partition"),

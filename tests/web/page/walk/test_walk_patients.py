@@ -1,7 +1,7 @@
 """Walks the forms for patients, privacy and *To do*."""
 
 from itertools import count
-from time import monotonic
+from time import monotonic, strftime
 
 import pytest
 from playwright.sync_api import expect
@@ -235,7 +235,8 @@ def test_a_version_is_chosen(clinics, page, store, button):
     ],
 )
 def test_a_doubt_is_settled(page, store, route, button):
-    study = store(like=store(PatientName="Muster^Anna"), PatientName="Muster^Ida")
+    today = strftime("%Y%m%d")  # old studies that come in bulk are folded into one item
+    study = store(like=store(PatientName="Muster^Anna"), PatientName="Muster^Ida", StudyDate=today)
     reload_until(page, "/todo", row_of(study))
     decide(page, route, form("/todo", button, within=row_of(study)), asks=button != "Same patient")
     expect(page.locator(row_of(study))).to_have_count(0)
