@@ -291,7 +291,8 @@ class PowerCutCampaign(TwoNodes):
 
     def join_round(self, folder: Path) -> None:
         """The same for a `join`, with the same invite."""
-        arguments = ("join", self._offline_invite(folder), "--name", "Este", *local_addresses())
+        name = f"Este {folder.name}"  # `join` refuses the name of an earlier round's member
+        arguments = ("join", self._offline_invite(folder), "--name", name, *local_addresses())
         home, result = self._run_command(folder, *arguments)
         if not home.has_node:
             self.outcome.check(result is None, "a node had joined, and is gone")
