@@ -29,16 +29,28 @@ class Interface(ServiceListener):
         listed = (address for adapter in ifaddr.get_adapters() for address in adapter.ips)
         prefix = next((address.network_prefix for address in listed if address.ip == own), 32)
         self._zeroconf = Zeroconf(interfaces=[own])
-        assert self._zeroconf.loop is not None
-        start = self._start(IPv4Interface((own, prefix)), node, port)
-        self._starting = asyncio.run_coroutine_threadsafe(start, self._zeroconf.loop)
+        loop = self._zeroconf.loop
+        assert loop is not None
+        address = IPv4Interface((own, prefix))
+        asyncio.run_coroutine_threadsafe(self._hear_only(address), loop).result()
+        announce = self._announce(address, node, port)
+        self._announcing = asyncio.run_coroutine_threadsafe(announce, loop)
         self._zeroconf.add_service_listener(SERVICE, self)
 
-    async def _start(self, own: IPv4Interface, node: str, port: int) -> None:
-        """Probe for the node's name (8.1) and announce it; with `-2` appended if it is taken."""
+    async def _hear_only(self, own: IPv4Interface) -> None:
+        """Drop the packets of other networks, and forget the records that have arrived so far.
+
+        A record from another network would stay until it expires, since its goodbye is dropped.
+        """
         await self._zeroconf.async_wait_for_start()
         for reader in self._zeroconf.engine.readers:
             reader.transport.set_protocol(_SubnetFilter(own, reader.transport.get_protocol()))
+        cache = self._zeroconf.cache
+        for name in cache.names():
+            cache.async_remove_records(cache.entries_with_name(name))
+
+    async def _announce(self, own: IPv4Interface, node: str, port: int) -> None:
+        """Probe for the node's name (8.1) and announce it; with `-2` appended if it is taken."""
         if node:
             service = ServiceInfo(
                 SERVICE,
@@ -52,7 +64,7 @@ class Interface(ServiceListener):
 
     def close(self) -> None:
         """Say goodbye, and end the threads."""
-        self._starting.cancel()
+        self._announcing.cancel()
         self._zeroconf.close()
 
     def add_service(self, zc: Zeroconf, type_: str, name: str) -> None:

@@ -1,12 +1,14 @@
 """Nodes on the local network. Multicast stays in network namespaces, which need root."""
 
+import asyncio
+import queue
 import socket
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
-from zeroconf import DNSAddress, DNSIncoming, DNSOutgoing, DNSQuestion
+from zeroconf import DNSAddress, DNSIncoming, DNSOutgoing, DNSQuestion, ServiceInfo, Zeroconf
 
 from meshpacs.common.ids import MeshId, NodeId
 from meshpacs.mesh.transport import mdns
@@ -17,6 +19,7 @@ from testbed.nodes import NotHere
 MESH, NODE = MeshId(bytes(32)), NodeId(b"n" * 32)
 GROUP = "224.0.0.251", 5353
 PTR, IN = 12, 1
+RESPONSE = 0x8400
 NETWORKS = {"left": "10.0.1", "right": "10.0.2", "internet": "198.51.100"}
 """Each connects the namespace `middle`, as host 1, to the namespace of its name, as host 2."""
 
@@ -88,6 +91,22 @@ def query(number):
     return message.packets()[0]
 
 
+def announcement(name, host):
+    service = ServiceInfo(
+        mdns.SERVICE,
+        f"{name}.{mdns.SERVICE}",
+        7117,
+        properties={"mesh": "ours"},
+        server=f"{name}.local.",
+        parsed_addresses=[host],
+    )
+    message = DNSOutgoing(RESPONSE)
+    records = service.dns_pointer(), service.dns_service(), service.dns_text()
+    for record in (*records, *service.dns_addresses()):
+        message.add_answer_at_time(record, 0)
+    return message.packets()[0]
+
+
 def hosts_in(message):
     records = message.answers()
     return {socket.inet_ntoa(each.address) for each in records if isinstance(each, DNSAddress)}
@@ -131,6 +150,31 @@ def test_a_node_probes_and_tells_each_local_network_only_its_address_there(netwo
         outside.setblocking(False)
         with pytest.raises(BlockingIOError):
             outside.recv(9000)
+
+
+@pytest.mark.slow
+@pytest.mark.live
+@pytest.mark.no_fork
+def test_an_announcement_from_another_network_is_ignored_also_during_the_start(
+    networks, monkeypatch
+):
+    class HearingAtOnce(Zeroconf):
+        def start(self):
+            super().start()
+            asyncio.run_coroutine_threadsafe(self.hear(), self.loop).result()
+
+        async def hear(self):
+            await self.async_wait_for_start()
+            packet = announcement("far", "10.0.2.2")
+            self.engine.protocols[0].datagram_received(packet, ("10.0.2.2", GROUP[1]))
+
+    monkeypatch.setattr(mdns, "Zeroconf", HearingAtOnce)
+    found = queue.SimpleQueue()
+    with entered("middle"):
+        interface = mdns.Interface("10.0.1.1", "ours", "", 0, lambda _, hosts: found.put(hosts))
+    with closing(interface), socket_in("left", GROUP[1]) as left:
+        left.sendto(announcement("near", "10.0.1.2"), GROUP)
+        assert found.get(timeout=15) == ["10.0.1.2:7117"]
 
 
 async def test_a_node_works_without_mdns(monkeypatch):
