@@ -5,6 +5,7 @@ import errno
 import pytest
 import trio
 
+from meshpacs.archive.archive_disk import ArchiveDisk
 from meshpacs.archive.file_import.importer import GROUP_FILES
 from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.part10 import file_meta_of
@@ -18,7 +19,8 @@ WAYS = pytest.mark.parametrize("way", ["receive_from_client", "receive_files"])
 
 
 @pytest.fixture
-async def node(tmp_path):
+async def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(ArchiveDisk, "check", lambda _: None)  # it writes and flushes a file, too
     async with local_mesh(tmp_path) as mesh:
         yield (await mesh.founder()).service
 

@@ -23,6 +23,7 @@ EXPLICIT = "1.2.840.10008.1.2.1"
 
 async def test_an_instance_can_arrive_in_pieces_of_any_size(tmp_path, monkeypatch):
     monkeypatch.setattr(store, "BUFFER_BYTES", 1000)
+    monkeypatch.setattr(ArchiveDisk, "check", lambda _: None)  # it writes a file, too
     data = data_set(instance(1, size=10_000))
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
