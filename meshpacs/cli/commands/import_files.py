@@ -54,11 +54,12 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     already here are not stored again. Also reads Orthanc's storage folder, compressed or not. Exits
     with 1 if it found no instance, or if a file was refused or differs from the stored one.
 
-    One patient's images from another institution need --issuer if their Patient ID is another
-    person's here. A larger import stores such studies, and names them.
+    Use --issuer for another institution's images. Without it, the import names each of their
+    studies whose Patient ID is another person's here.
 
-    From a clinic's old home or its backup, erasures, restrictions and corrections are kept. From an
-    export, the decisions in decisions.csv are imported; such a table can also be named alone.
+    From a clinic's old home or its backup, erasures, restrictions and corrections are kept. This
+    node's own backup is restored, as by `meshpacs restore --archive`. From an export, the decisions
+    in decisions.csv are imported; such a table can also be named alone.
     """
     if backups := {folder for path in paths if (folder := _own_backup(home, path))}:
         if issuer or len(backups) > 1 or not all(_own_backup(home, path) for path in paths):
