@@ -11,8 +11,8 @@ from functools import partial
 from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.index.database import IndexTransaction, NewManifest, save_manifest
 from meshpacs.archive.index.instance_header import header_of, unpack
+from meshpacs.archive.index.patient_and_study_rows import SEPARATOR, remove_unused_patient
 from meshpacs.archive.index.reader import entries
-from meshpacs.archive.index.writer import SEPARATOR, remove_unused_patient
 from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import remove_file
 from meshpacs.common.errors import LocalFault

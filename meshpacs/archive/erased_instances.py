@@ -24,6 +24,10 @@ from meshpacs.archive.deletion import forget_absent_instances, recount_study, re
 from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
+from meshpacs.archive.index.patient_and_study_rows import (
+    choose_study_attributes,
+    forget_removed_values,
+)
 from meshpacs.archive.index.reader import is_uploaded
 from meshpacs.archive.index.returned_instances import (
     Returned,
@@ -32,7 +36,7 @@ from meshpacs.archive.index.returned_instances import (
     returned_studies,
     superseded,
 )
-from meshpacs.archive.index.writer import add_row, choose_study_attributes, forget_removed_values
+from meshpacs.archive.index.writer import add_row
 from meshpacs.archive.versions.comparison import senders
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common import disk

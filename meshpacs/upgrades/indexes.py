@@ -17,10 +17,10 @@ from meshpacs.archive.index.database import (
     IndexTransaction,
 )
 from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.patient_and_study_rows import write_patient_alternatives
 from meshpacs.archive.index.reported_or_unread import WITH_COPIED_DOCUMENTS
 from meshpacs.archive.index.sort_keys import write_sort_keys
 from meshpacs.archive.index.stored_corrections import unpack_correction
-from meshpacs.archive.index.writer import write_patient_alternatives
 from meshpacs.archive.recovery import set_index_aside
 from meshpacs.common.disk import IndexDamaged, sync_folder
 from meshpacs.common.errors import LocalFault

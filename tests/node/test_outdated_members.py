@@ -8,7 +8,7 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.transport import handshake
 from meshpacs.node import network
 from meshpacs.node.core import joining
-from meshpacs.node.erasure.findings import plan_findings
+from meshpacs.node.erasure.wording import plan_findings
 from meshpacs.node.membership import membership
 from meshpacs.operation.health.views import PeerState, Verdict
 from meshpacs.query.query import Status

@@ -124,7 +124,7 @@ class BlobStore:
         self._blobs = {False: images.blobs, True: root / "fetched"}
         self.open: BlobSource = self.open_local
         self.check_folder: Callable[[], None] = lambda: None
-        """Raises `ArchiveMissing` if the folder is not this archive's any more."""
+        """Raises `ArchiveMissing` if the folder is not this archive's any more (`folder_id.py`)."""
         if create:
             if root != folder:
                 with disk.disk_faults(folder):

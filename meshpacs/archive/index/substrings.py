@@ -19,8 +19,8 @@ from collections.abc import Iterator
 from meshpacs.archive.index.conditions import Condition, key_texts, name_part
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.patient_and_study_rows import NOT_COMPARABLE
 from meshpacs.archive.index.study_ids import STUDY_ID, STUDY_ID_VALUE
-from meshpacs.archive.index.writer import NOT_COMPARABLE
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level, Record
 from meshpacs.dataset.person_names import fold_groups, fold_text
 from meshpacs.query.order import ACCESSION, DESCRIPTION, REFERRER

@@ -17,6 +17,7 @@ from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import recount_study
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, pack
+from meshpacs.archive.index.patient_and_study_rows import add_to_series, choose_study_attributes
 from meshpacs.archive.index.reader import entries
 from meshpacs.archive.index.stored_corrections import (
     Correction,
@@ -26,7 +27,6 @@ from meshpacs.archive.index.stored_corrections import (
     own_patient,
     stored_correction,
 )
-from meshpacs.archive.index.writer import add_to_series, choose_study_attributes
 from meshpacs.archive.versions.comparison import (
     Conflict,
     implied_issuer,

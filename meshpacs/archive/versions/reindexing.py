@@ -11,9 +11,13 @@ from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import BlobName
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, header_of, pack, scan, unpack
+from meshpacs.archive.index.patient_and_study_rows import (
+    add_to_series,
+    complete_study,
+    remove_unused_patient,
+)
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.index.study_values import assume_values
-from meshpacs.archive.index.writer import add_to_series, complete_study, remove_unused_patient
 from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.common.errors import Refused
 from meshpacs.common.ids import Digest

@@ -19,11 +19,8 @@ from meshpacs.archive.index import study_values
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, unpack
 from meshpacs.archive.index.instance_patients import patients_in_row, patients_in_study
+from meshpacs.archive.index.patient_and_study_rows import choose_study_attributes, complete_study
 from meshpacs.archive.index.stored_corrections import corrected_header
-from meshpacs.archive.index.writer import (
-    choose_study_attributes,
-    complete_study,
-)
 from meshpacs.archive.versions.reindexing import read_header, reindex_study
 from meshpacs.common.disk import ObjectInColdStorage, ObjectUnavailable
 from meshpacs.common.ids import Digest
@@ -248,7 +245,7 @@ _MAY_BE_SAME = (
     "(p.key_id = q.key_id OR '' IN (p.key_id, q.key_id))"
     " AND (p.key_issuer = q.key_issuer OR '' IN (p.key_issuer, q.key_issuer))"
 )
-"""The rule by which `writer.py` finds the study of a new instance, if they are of one person."""
+"""The rule by which the index finds the study of a new instance, if they are of one person."""
 
 
 def _join(tx: IndexTransaction, study_uid: str) -> int:

@@ -310,8 +310,8 @@ def _answer(view: Json) -> Output:
 
 
 def _own_lines(view: Json) -> Lines:
-    from meshpacs.features.research.collections.findings import request_findings
     from meshpacs.features.research.collections.views import OwnPartView
+    from meshpacs.features.research.collections.wording import request_findings
     from meshpacs.node.core.view_json import from_json
 
     name = view["name"]

@@ -69,8 +69,8 @@ def conflict_lines(documents: list[Json], lost: int = 0) -> Lines:
     `lost` is the number of images whose active version is missing from the disk.
     """
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.corrections.findings import version_findings
     from meshpacs.node.corrections.views import VersionsView
+    from meshpacs.node.corrections.wording import version_findings
 
     studies = [from_json(VersionsView, document) for document in documents]
     if lost:

@@ -95,7 +95,7 @@ def correct(
     if yes:
         yield from _change_lines(done)
     elif done["studies"]:
-        from meshpacs.node.corrections.findings import two_patients_finding
+        from meshpacs.node.corrections.wording import two_patients_finding
 
         yield f"{count_studies(len(done['studies']))} changed."
         yield from map(two_patients_finding, done.get("two_patients", ()))
@@ -103,8 +103,8 @@ def correct(
 
 def _move(client: Client, body: Json, *, yes: bool) -> Output:
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.corrections.findings import move_findings
     from meshpacs.node.corrections.views import MoveView
+    from meshpacs.node.corrections.wording import move_findings
 
     def describe(view: Json) -> str:
         images = plural(view["images"], "image")
@@ -128,8 +128,8 @@ def _move(client: Client, body: Json, *, yes: bool) -> Output:
 def _change_lines(document: Json) -> Lines:
     """Yield the attributes that change in each study, then the findings about the correction."""
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.corrections.findings import correction_findings
     from meshpacs.node.corrections.views import PatientCorrectionView
+    from meshpacs.node.corrections.wording import correction_findings
 
     view = from_json(PatientCorrectionView, document)
     for study in view.studies:

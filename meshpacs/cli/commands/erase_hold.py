@@ -192,8 +192,8 @@ def _confirm(look: Json, *, yes: bool) -> None:
 def _sentences(document: Json) -> Lines:
     """Describe an erasure or its dry run: instances, patients, other holders and next steps."""
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.erasure.findings import plan_findings
     from meshpacs.node.erasure.views import EraseView
+    from meshpacs.node.erasure.wording import plan_findings
 
     # The JSON has each member's name beside its id, and the view has one table of names.
     members: Json = {"copies": {copy["node"]: copy["instances"] for copy in document["copies"]}}
@@ -219,8 +219,8 @@ def _sentences(document: Json) -> Lines:
 
 def _erasure_lines(document: Json) -> Lines:
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.erasure.findings import erasure_findings
     from meshpacs.node.erasure.views import ErasureView
+    from meshpacs.node.erasure.wording import erasure_findings
 
     erasure = from_json(ErasureView, document)
     study = erasure.study_uid or "a study that was never here"

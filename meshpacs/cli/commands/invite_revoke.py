@@ -143,8 +143,8 @@ def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Outpu
 def _only_there_lines(document: Json) -> Lines:
     """Say which studies would be lost with a member."""
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.membership.findings import departure_findings
     from meshpacs.node.membership.views import DepartureView
+    from meshpacs.node.membership.wording import departure_findings
 
     view = from_json(DepartureView, document)
     yield from departure_findings(view)

@@ -310,7 +310,7 @@ def _studies(
 
 
 def _copy_sentences(view: "MigrationView") -> Iterator[str]:
-    from meshpacs.features.migration.findings import migration_findings
+    from meshpacs.features.migration.wording import migration_findings
 
     if view.obstacle:
         yield f"It waits: {view.obstacle}"

@@ -159,8 +159,8 @@ def _relabelled_images(home: Home) -> Iterator[str]:
 
 def _undone_merges(document: Json) -> Iterator[str]:
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.corrections.findings import unlink_findings
     from meshpacs.node.corrections.views import UnlinkedView
+    from meshpacs.node.corrections.wording import unlink_findings
 
     return unlink_findings(from_json(UnlinkedView, document))
 
@@ -188,8 +188,8 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
     Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, and
     until all who have received any have confirmed their deletion; repeat it to look again.
     """
-    from meshpacs.features.research.collections.findings import opt_out_findings
     from meshpacs.features.research.collections.views import OptOutView
+    from meshpacs.features.research.collections.wording import opt_out_findings
     from meshpacs.node.core.view_json import from_json
 
     if listing == (patient_id is not None):
@@ -235,7 +235,7 @@ def consent(
     the patient until the next consent, and exits with 1 while a clinic may still show a study.
     """
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.restrictions import findings
+    from meshpacs.node.restrictions import wording
     from meshpacs.node.restrictions.views import ConsentView, RestrictionView
 
     if listing == (patient_id is not None) or [listing, withdraw, bool(date)].count(True) > 1:
@@ -253,8 +253,8 @@ def consent(
         yield Answer(found, incomplete=kept.is_open)
         who = _named(_patient_id(found), kept.patient_names)
         yield f"Consent of {who} withdrawn: {count_studies(kept.studies)} restricted."
-        yield from indented(findings.restriction_doubts(kept))
-        yield from indented(findings.restriction_findings(kept))
+        yield from indented(wording.restriction_doubts(kept))
+        yield from indented(wording.restriction_findings(kept))
     else:
         found = client.post("/v1/patients/consent", body | {"date": date}, answer_s=None)
         yield Answer(found)
@@ -262,7 +262,7 @@ def consent(
         who = _named(view.patient, view.patient_names)
         studies = count_studies(view.studies)
         yield f"{who} consented on {found['consent']['date']}: {studies}, and all future ones."
-        yield from indented(findings.consent_findings(view))
+        yield from indented(wording.consent_findings(view))
 
 
 def _named(patient_id: object, names: tuple[str, ...]) -> str:

@@ -94,7 +94,7 @@ def retry(names: tuple[str, ...], study: str | None, home: Home, *, every: bool)
 @all_option
 def dismiss(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
     """Delete refused messages or proposals."""
-    from meshpacs.node.corrections.findings import entry_findings
+    from meshpacs.node.corrections.wording import entry_findings
 
     document = _post(home, "/v1/practice/dismiss", names, every=every)
     yield Answer(document)

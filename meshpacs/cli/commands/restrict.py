@@ -64,8 +64,8 @@ def restrict(patient: str | None, *, off: bool, list_all: bool, home: Home) -> O
     Exits with 1 if some clinic may still show a study, or if one stays restricted after --off.
     """
     from meshpacs.node.core.view_json import from_json
-    from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
     from meshpacs.node.restrictions.views import RestrictionView
+    from meshpacs.node.restrictions.wording import restriction_doubts, restriction_findings
 
     if (patient is None) != list_all or (off and list_all):
         raise click.UsageError("Give a Patient ID, or only --list.")

@@ -21,7 +21,7 @@ from meshpacs.features.migration.store import MigrationStore, Result, State
 from meshpacs.features.migration.views import Finding
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, StudyNote, part_name, parts_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.corrections.moves import SeriesMoves
+from meshpacs.node.corrections.series_moves import SeriesMoves
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies, Wait

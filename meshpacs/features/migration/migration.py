@@ -40,8 +40,8 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_events import RemovedStudy
-from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
+from meshpacs.node.corrections.series_moves import SeriesMoves
 from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.unreleased import UnreleasedStudies, Wait

@@ -64,7 +64,8 @@ class StudyEvents(Frozen):
 
     stored: list[Callable[[str], None]] = field(default_factory=list)
     """An AE has begun to store new instances of the study, not as a sub-operation of a C-MOVE.
-    These listeners are called in any thread, and must not block."""
+    These listeners are called in any thread, and must not block. `features/prefetch/set_up.py`
+    adds one."""
     used: Listeners[str] = field(default_factory=Listeners)
     """A local user fetches or retrieves the study."""
     opened: Listeners[str] = field(default_factory=Listeners)

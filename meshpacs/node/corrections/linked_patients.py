@@ -19,8 +19,8 @@ from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.corrections.changed_ids import ChangedIds
 from meshpacs.node.corrections.corrections import Corrections
-from meshpacs.node.corrections.moves import describe_patients
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
+from meshpacs.node.corrections.series_moves import describe_patients
 from meshpacs.node.corrections.views import CorrectedStudyView, UnlinkedView
 from meshpacs.node.decisions.identity_notes import SEX, ConfirmedChange
 from meshpacs.node.decisions.node_decisions import NodeDecisions

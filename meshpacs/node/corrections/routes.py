@@ -9,12 +9,12 @@ from meshpacs.node.core.routes import Routes
 from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.corrections.linked_patients import LinkedPatients
 from meshpacs.node.corrections.locked_studies import LockedStudies
-from meshpacs.node.corrections.moves import SeriesMoves
 from meshpacs.node.corrections.patient_corrections import (
     PatientCorrections,
     StudyPart,
     typed_values,
 )
+from meshpacs.node.corrections.series_moves import SeriesMoves
 from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.patients.patients import Patients
 

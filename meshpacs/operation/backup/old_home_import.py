@@ -25,7 +25,7 @@ from meshpacs.mesh.protocol.messages import ExchangeNotes
 from meshpacs.mesh.signed_notes.study_notes import Act, Erasure, SignedNote, origin_of
 from meshpacs.node.audit.access_changes import AccessChanges
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.corrections.moves import SeriesMoves
+from meshpacs.node.corrections.series_moves import SeriesMoves
 from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.rejections.rejections import Rejections
 from meshpacs.node.restrictions.consent_commands import Consents

@@ -18,13 +18,13 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.person_names import person_name
-from meshpacs.features.migration.findings import migration_findings
-from meshpacs.features.research.collections.findings import opt_out_findings, request_findings
+from meshpacs.features.migration.wording import migration_findings
+from meshpacs.features.research.collections.wording import opt_out_findings, request_findings
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.corrections.findings import correction_findings, version_findings
-from meshpacs.node.erasure.findings import erasure_findings, plan_findings
-from meshpacs.node.membership.findings import departure_findings
-from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
+from meshpacs.node.corrections.wording import correction_findings, version_findings
+from meshpacs.node.erasure.wording import erasure_findings, plan_findings
+from meshpacs.node.membership.wording import departure_findings
+from meshpacs.node.restrictions.wording import restriction_doubts, restriction_findings
 from meshpacs.web.admin_authentication import read_body
 from meshpacs.web.callers import (
     BACKGROUND,

@@ -74,7 +74,7 @@ def expected(folder, numbered):
 def store_as_earlier_release(folder, numbered):
     with (
         opened(folder) as archive,
-        mock.patch("meshpacs.archive.index.writer.choose_study_attributes"),
+        mock.patch("meshpacs.archive.index.patient_and_study_rows.choose_study_attributes"),
     ):
         store(archive, numbered)
     with closing(sqlite3.connect(folder / "index.sqlite")) as con:

@@ -484,7 +484,9 @@ def test_a_folder_of_release_0_3_0_is_claimed_by_its_home_but_not_by_a_restored_
 
 def test_a_strangers_series_is_found_in_the_bucket_after_an_update(site, monkeypatch):
     with monkeypatch.context() as earlier:
-        earlier.setattr("meshpacs.archive.index.writer.is_another_persons", never_split)
+        earlier.setattr(
+            "meshpacs.archive.index.patient_and_study_rows.is_another_persons", never_split
+        )
         site.put_away(image(1), instance("1.2", series="3.9", PatientName="Fremd^Karl"))
     as_of_earlier_release(site.home)
     site.restart()

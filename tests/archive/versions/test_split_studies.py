@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from meshpacs.archive.archive import Archive
-from meshpacs.archive.index import writer as index_writer
+from meshpacs.archive.index import patient_and_study_rows as index_rows
 from meshpacs.archive.versions import split_studies
 from meshpacs.common.disk import BucketUnavailable, ObjectUnavailable
 from meshpacs.dataset.attributes import Level
@@ -26,7 +26,7 @@ def test_split_studies_are_joined_and_others_stay(tmp_path: Path) -> None:
         {"PatientID": "P1", "IssuerOfPatientID": "X", "AccessionNumber": "A1"},
     ]
     with Archive.open(tmp_path / "archive") as archive:
-        with mock.patch.object(index_writer, "_SIMILAR_STUDY", "SELECT ?1, ?2, ?3, ?4 LIMIT 0"):
+        with mock.patch.object(index_rows, "_SIMILAR_STUDY", "SELECT ?1, ?2, ?3, ?4 LIMIT 0"):
             for n, texts in enumerate(patients):
                 for series in ("8.1", f"9.{n}"):
                     take(archive, instance(f"1.{series}.{n}", study="2.1", series=series, **texts))
@@ -67,16 +67,16 @@ def never_split(*_):
 
 
 def split_by_name(_con, _row, study, record):
-    return index_writer._names(index_writer.unpack(study)) != index_writer._names(record)
+    return index_rows._names(index_rows.unpack(study)) != index_rows._names(record)
 
 
 @each_pair
 @pytest.mark.parametrize("earlier_rule", [None, never_split, split_by_name])
 def test_only_another_person_or_id_splits_a_new_or_stored_study(tmp_path, pair, earlier_rule):
-    rule = earlier_rule or index_writer.is_another_persons
+    rule = earlier_rule or index_rows.is_another_persons
     with (
         Archive.open(tmp_path / "a") as archive,
-        mock.patch.object(index_writer, "is_another_persons", rule),
+        mock.patch.object(index_rows, "is_another_persons", rule),
     ):
         add(archive, pair.one, pair.other, pair.one)
         entries = archive.study_entries("2.1")
@@ -100,7 +100,7 @@ def named(*given_names):
 
 def test_a_study_that_was_split_for_one_letter_is_joined(tmp_path):
     with Archive.open(tmp_path / "a") as archive:
-        with mock.patch.object(index_writer, "is_another_persons", split_by_name):
+        with mock.patch.object(index_rows, "is_another_persons", split_by_name):
             add(archive, *named("Eva", "Ewa"))
         assert archive.split_studies.join() == 1
         assert counts(archive) == [2]
@@ -109,7 +109,7 @@ def test_a_study_that_was_split_for_one_letter_is_joined(tmp_path):
 def test_mixed_rows_are_sought_until_all_are_split(tmp_path, monkeypatch):
     with (
         Archive.open(tmp_path / "a") as archive,
-        mock.patch.object(index_writer, "is_another_persons", never_split),
+        mock.patch.object(index_rows, "is_another_persons", never_split),
     ):
         add(archive, *named("William", "Bill"))
         add(archive, *named("Eva", "Ewa"), study="2.2")
@@ -137,7 +137,7 @@ def test_stored_studies_are_compared_once_across_restarts(tmp_path, monkeypatch,
     monkeypatch.setattr(split_studies, limit, 2)
     with (
         Archive.open(tmp_path / "a") as archive,
-        mock.patch.object(index_writer, "is_another_persons", never_split),
+        mock.patch.object(index_rows, "is_another_persons", never_split),
     ):
         for study in ("2.1", "2.2"):
             add(archive, RELATIVES.one, RELATIVES.other, study=study)
@@ -155,7 +155,7 @@ def test_files_that_cannot_be_read_are_compared_in_the_next_pass(tmp_path, monke
     monkeypatch.setattr(split_studies, "FILES_AT_ONCE", 1)
     with (
         Archive.open(tmp_path / "a") as archive,
-        mock.patch.object(index_writer, "is_another_persons", never_split),
+        mock.patch.object(index_rows, "is_another_persons", never_split),
     ):
         add(archive, RELATIVES.one, RELATIVES.other)
     as_of_earlier_release(tmp_path)

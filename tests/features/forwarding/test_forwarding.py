@@ -23,10 +23,10 @@ from meshpacs.dicom.ae_registry import RemoteAe, write_ae_registry
 from meshpacs.dicom.scp.sub_operations import DeliverySender
 from meshpacs.features.forwarding import echoes, forwarding, intake, sender
 from meshpacs.features.forwarding.views import UNSENT
-from meshpacs.node.corrections.findings import correction_findings
-from meshpacs.node.corrections.moves import StudyPart
+from meshpacs.node.corrections.series_moves import StudyPart
+from meshpacs.node.corrections.wording import correction_findings
 from meshpacs.node.incoming.views import InstanceNotStored
-from meshpacs.node.restrictions.findings import restriction_findings
+from meshpacs.node.restrictions.wording import restriction_findings
 from meshpacs.operation.backup.restore import restore
 from meshpacs.web import metrics
 from meshpacs.web.users import UserRole

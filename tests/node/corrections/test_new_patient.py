@@ -6,7 +6,7 @@ from meshpacs.cli.commands.correct import _change_lines
 from meshpacs.common.errors import LocalFault
 from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.node.core.view_json import to_json
-from meshpacs.node.corrections.findings import correction_findings
+from meshpacs.node.corrections.wording import correction_findings
 from meshpacs.web.users import UserRole
 from tests.features.practice_software.results.practice import image
 from tests.node.corrections.test_patient_corrections import correct

@@ -72,7 +72,9 @@ async def test_two_people_that_were_stored_as_one_are_reported_until_corrected(
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         with monkeypatch.context() as earlier:
-            earlier.setattr("meshpacs.archive.index.writer.is_another_persons", never_split)
+            earlier.setattr(
+                "meshpacs.archive.index.patient_and_study_rows.is_another_persons", never_split
+            )
             await send(nord, image("1.1"))
             await send(nord, image("1.1", 2, PatientName="Fremd^Karl", PatientBirthDate=""))
         assert await reported() == []

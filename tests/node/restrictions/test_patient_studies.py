@@ -5,8 +5,8 @@ import pytest
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.patient_id import PatientId
 from meshpacs.mesh.signed_notes.study_notes import Act
-from meshpacs.node.corrections.findings import correction_findings
 from meshpacs.node.corrections.patient_corrections import typed_values
+from meshpacs.node.corrections.wording import correction_findings
 from meshpacs.node.signed_notes.store import NoteStore
 from tests.node.restrictions.test_covered_studies import FIRST, SECOND, held, receive, store
 from tests.node.whole_nodes import local_mesh

@@ -15,7 +15,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.node.incoming.receiver import import_offline
 from meshpacs.query.query import Query
-from tests.node.corrections import test_moves
+from tests.node.corrections import test_series_moves
 from tests.node.erasure.test_patient_traces import ANNA, BELA, file, has_anna
 from tests.node.ownership.test_handovers import states
 from tests.node.rejections import test_rejections
@@ -211,9 +211,9 @@ async def test_an_old_homes_rejection_notes_and_moves_are_taken_over(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder(issuer="NORD")
         old = await mesh.member("Sued", nord, issuer="OLD")
-        right = file_of("MR_small.dcm", StudyInstanceUID=test_moves.TARGET, PatientID="8")
-        await old.take_in(tmp_path / "in", test_moves.FILES | {"right": right})
-        move = test_moves.STUDY, test_moves.SERIES, test_moves.TARGET
+        right = file_of("MR_small.dcm", StudyInstanceUID=test_series_moves.TARGET, PatientID="8")
+        await old.take_in(tmp_path / "in", test_series_moves.FILES | {"right": right})
+        move = test_series_moves.STUDY, test_series_moves.SERIES, test_series_moves.TARGET
         await old.service.moves.move(*move, confirmed=True)
         await test_rejections.send(old, test_rejections.note(), "VIEWER")
         new = await imported_after_joining_again(mesh, nord, old, old.home.folder)

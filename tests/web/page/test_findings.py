@@ -6,19 +6,19 @@ import pytest
 
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import replace
-from meshpacs.features.migration.findings import migration_findings
 from meshpacs.features.migration.views import Completeness, MigrationView, Phase
-from meshpacs.features.research.collections.findings import opt_out_findings, request_findings
+from meshpacs.features.migration.wording import migration_findings
 from meshpacs.features.research.collections.views import OptOutView, OwnPartView, Receipt
+from meshpacs.features.research.collections.wording import opt_out_findings, request_findings
 from meshpacs.node.core.view_json import from_json, to_json
-from meshpacs.node.corrections.findings import correction_findings, version_findings
 from meshpacs.node.corrections.views import PatientCorrectionView, UncorrectableView, VersionsView
-from meshpacs.node.erasure.findings import erasure_findings, plan_findings
+from meshpacs.node.corrections.wording import correction_findings, version_findings
 from meshpacs.node.erasure.views import EraseView, ErasureView, TracesView
-from meshpacs.node.membership.findings import departure_findings
+from meshpacs.node.erasure.wording import erasure_findings, plan_findings
 from meshpacs.node.membership.views import DepartureView
-from meshpacs.node.restrictions.findings import restriction_doubts, restriction_findings
+from meshpacs.node.membership.wording import departure_findings
 from meshpacs.node.restrictions.views import MovedStudy, RestrictionView
+from meshpacs.node.restrictions.wording import restriction_doubts, restriction_findings
 from meshpacs.node.study_state.views import ReceiptState, ReceiptView
 from meshpacs.web.page.advice import advice_html
 

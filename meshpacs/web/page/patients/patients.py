@@ -12,7 +12,7 @@ from meshpacs.common.structs import Frozen, replace
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.dicom.ae_registry import relabelled_images_note
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.corrections.findings import unlink_findings
+from meshpacs.node.corrections.wording import unlink_findings
 from meshpacs.node.patients.patients import MixedStudy
 from meshpacs.node.patients.person import Known, Person, study_uid_of
 from meshpacs.node.patients.timeline import find_timeline

@@ -18,9 +18,9 @@ from meshpacs.dataset.attributes import (
     tag_of,
 )
 from meshpacs.dataset.person_names import person_name
-from meshpacs.node.corrections.findings import move_findings
-from meshpacs.node.corrections.moves import new_study_for
 from meshpacs.node.corrections.patient_corrections import StudyPart
+from meshpacs.node.corrections.series_moves import new_study_for
+from meshpacs.node.corrections.wording import move_findings
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.restrictions.objections import Objections

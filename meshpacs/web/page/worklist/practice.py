@@ -17,7 +17,7 @@ from meshpacs.features.practice_software.model.results import ResultState, Resul
 from meshpacs.features.practice_software.results.own_study import own_study
 from meshpacs.features.practice_software.studies import own_studies_with
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.corrections.findings import entry_findings
+from meshpacs.node.corrections.wording import entry_findings
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.worklist.announced_changes import Proposal
 from meshpacs.node.worklist.refused_messages import RefusedMessage

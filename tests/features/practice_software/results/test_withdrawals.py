@@ -16,9 +16,9 @@ from meshpacs.features.practice_software.patient_changes import (
     update_worklist,
 )
 from meshpacs.features.practice_software.proposals import confirm, dismiss, propose
-from meshpacs.node.corrections.findings import correction_findings, move_findings
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
-from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, plan_findings
+from meshpacs.node.corrections.wording import correction_findings, move_findings
+from meshpacs.node.erasure.wording import RESULTS_WITHDRAWN, plan_findings
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.node.worklist.practice_file import Source

@@ -3,9 +3,9 @@
 import pytest
 
 from meshpacs.common.patient_id import PatientId
-from meshpacs.features.research.collections.findings import opt_out_findings
-from meshpacs.node.erasure.findings import plan_findings
-from meshpacs.node.membership.findings import departure_findings
+from meshpacs.features.research.collections.wording import opt_out_findings
+from meshpacs.node.erasure.wording import plan_findings
+from meshpacs.node.membership.wording import departure_findings
 from tests.features.research.collections.lab import ct, research, store
 from tests.waiting import until
 

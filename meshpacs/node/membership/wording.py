@@ -1,4 +1,4 @@
-"""Findings about a member that leaves, for `meshpacs retire`, `revoke` and the page."""
+"""The wording of findings about a member that leaves, for commands and the page."""
 
 from collections.abc import Iterator
 

@@ -12,8 +12,8 @@ from meshpacs.common.ids import SECOND
 from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.reports.marks import Measurement
-from meshpacs.node.corrections.findings import move_findings
 from meshpacs.node.corrections.patient_corrections import StudyPart, typed_values
+from meshpacs.node.corrections.wording import move_findings
 from meshpacs.node.outgoing.gate import LocalUser
 from meshpacs.node.patients.person import StudyPatient
 from tests.dataset.small_files import instance

@@ -1,4 +1,4 @@
-"""Findings about erasures, for `meshpacs erase` and the page."""
+"""The wording of findings about erasures, for `meshpacs erase` and the page."""
 
 from collections.abc import Iterable, Iterator
 

@@ -1,11 +1,11 @@
-"""Findings about a restriction, for `meshpacs restrict` and the page."""
+"""The wording of findings about a restriction, for `meshpacs restrict` and the page."""
 
 from collections.abc import Iterator
 
 from meshpacs.common import quoting
 from meshpacs.common.phrases import naming, phrase
 from meshpacs.dataset.person_names import person_name
-from meshpacs.node.erasure.findings import RECEIPTS, forwarding_findings, laboratory_findings
+from meshpacs.node.erasure.wording import RECEIPTS, forwarding_findings, laboratory_findings
 from meshpacs.node.restrictions.views import ConsentView, RestrictionView
 
 

@@ -1,4 +1,4 @@
-"""Findings about a migration, for `meshpacs migrate` and the page."""
+"""The wording of findings about a migration, for `meshpacs migrate` and the page."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Findings about corrections and duplicate instances, for commands and the page."""
+"""The wording of findings about corrections and duplicate instances, for commands and the page."""
 
 from collections.abc import Iterator, Sequence
 
@@ -9,7 +9,7 @@ from meshpacs.node.corrections.views import (
     UnlinkedView,
     VersionsView,
 )
-from meshpacs.node.erasure.findings import RESULTS_WITHDRAWN, forwarding_findings, kept_findings
+from meshpacs.node.erasure.wording import RESULTS_WITHDRAWN, forwarding_findings, kept_findings
 
 
 def correction_findings(view: PatientCorrectionView) -> Iterator[str]:

@@ -1,11 +1,11 @@
-"""Findings about requests and opt-outs, for commands and the page."""
+"""The wording of findings about requests and opt-outs, for commands and the page."""
 
 from collections.abc import Iterator
 
 from meshpacs.common.phrases import counted, naming, phrase
 from meshpacs.features.research.collections.views import OptOutView, OwnPartView
-from meshpacs.node.erasure.findings import laboratory_findings
 from meshpacs.node.erasure.views import Laboratories
+from meshpacs.node.erasure.wording import laboratory_findings
 
 
 def opt_out_findings(view: OptOutView) -> Iterator[tuple[str, bool]]:
