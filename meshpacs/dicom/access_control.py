@@ -95,6 +95,33 @@ class AccessControl(Mutable):
                 )
 
     def refused_devices(self) -> Iterator[Problem]:
+        """Name the listed devices that keep being refused an association or a service."""
+        yield from self._rejected_titles()
+        yield from self._denied_services()
+
+    def _denied_services(self) -> Iterator[Problem]:
+        now_us = wall_us()
+        for caller in self.recent.all():
+            allowed = self.ae_registry.allows(caller.title, caller.host)
+            denied = sorted(
+                service
+                for service, (count, _) in caller.recent_denials(now_us).items()
+                if count >= REPEATED and service not in allowed
+            )
+            if allowed and denied:
+                yield Problem(
+                    Health.DEGRADED,
+                    "The AE {calling} at {host} keeps asking for services that it may not use: "
+                    "{services}.",
+                    "To allow them, run `{command}`. Otherwise turn them off at the device.",
+                ).format(
+                    calling=caller.title,
+                    host=caller.host,
+                    services=", ".join(denied),
+                    command=self.command_that_allows(caller.title, caller.host, denied),
+                )
+
+    def _rejected_titles(self) -> Iterator[Problem]:
         """Name the listed titles that keep being rejected, each once, whoever uses them."""
         now_us = wall_us()
         callers = self.recent.all()

@@ -82,6 +82,26 @@ def test_a_listed_device_that_is_refused_repeatedly_is_a_problem_until_that_ends
     assert not clinic.problems
 
 
+@pytest.mark.parametrize("end", ["allowed", "removed", "given up"])
+def test_a_service_that_a_listed_device_keeps_asking_for_is_a_problem(clinic, end):
+    clinic.list(replace(CT, services=("echo", "worklist")))
+    for _ in range(REPEATED):
+        assert not clinic.problems
+        clinic.call(OLD, 2)  # it gets its worklist, and then cannot store
+        clinic.access.recent.note_denial("CT1", OLD, ["store"])
+    clinic.now_us += 2 * DAY_US
+    (problem,) = clinic.problems
+    assert f"`meshpacs dicom ae add CT1 {OLD} --service store`" in problem.mend
+    match end:
+        case "allowed":
+            clinic.list(CT)
+        case "removed":
+            clinic.list()
+        case _:
+            clinic.now_us += DAY_US
+    assert not clinic.problems
+
+
 def test_a_wrong_called_title_is_a_problem_only_from_the_listed_address(clinic):
     clinic.call(NEW, REPEATED, called="PACS")
     assert not clinic.problems

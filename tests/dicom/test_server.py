@@ -571,6 +571,20 @@ async def test_a_service_that_was_refused_is_logged_with_the_command_that_allows
 
 
 @pytest.mark.usefixtures("elsewhere")
+@pytest.mark.parametrize(
+    ("allowed", "denied"), [(("echo",), {"find", "store"}), (("store",), set())]
+)
+async def test_an_association_for_nothing_but_refused_services_is_counted(allowed, denied):
+    registry = FakeAeRegistry(RemoteAe("TEST", "*", services=allowed))
+    async with (
+        running_server(FakeNodeService(), ae_registry=registry) as server,
+        server.associate(),
+    ):
+        (caller,) = server.dicom_server._context.access_control.recent.all()
+    assert caller.denials.keys() == denied
+
+
+@pytest.mark.usefixtures("elsewhere")
 async def test_an_ae_that_was_added_a_moment_ago_is_known_at_its_next_association(tmp_path):
     registry = AeRegistry(tmp_path / "aes.toml")
     await registry.load()

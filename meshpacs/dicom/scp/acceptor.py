@@ -144,8 +144,10 @@ async def serve_association(
         classes=tuple(unknown),
         listed_as=scp.access_control.listed_as(request.calling, host),
     )
-    if association.refused and not agreement.contexts:
-        recent.note_refusal(request.calling, host, "service")
+    accepted = (context.abstract_syntax for context in agreement.contexts.values())
+    only_echo = all(service_of(uid, private_classes) is Service.ECHO for uid in accepted)
+    if association.refused and only_echo:
+        recent.note_denial(request.calling, host, association.refused)
     await connection.accept(answer)
     await _Dispatcher(scp, association).run()
 

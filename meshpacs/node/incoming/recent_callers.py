@@ -1,5 +1,6 @@
 """`RecentCallers`: the AEs or HL7 senders that have called, and how each was answered."""
 
+from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -10,7 +11,7 @@ from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.json_file import JsonFile
 from meshpacs.common.limits import MAX_KNOWN_CALLERS, MAX_RECENT_CALLERS
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.common.workers import Worker
 from meshpacs.node.incoming.views import NotStoredReason
 
@@ -61,6 +62,8 @@ class RecentCaller(Frozen):
     rejections: int = 0
     """Associations that were rejected in a row."""
     rejected_since_us: Micros = 0
+    denials: dict[str, tuple[int, Micros]] = field(default_factory=dict)
+    """By service: how often it has called in vain for that service, and when last."""
 
     @property
     def lacks_entry(self) -> bool:
@@ -75,6 +78,10 @@ class RecentCaller(Frozen):
     def keeps_trying(self, now_us: Micros) -> bool:
         """Whether its last association was rejected, and not long ago."""
         return bool(self.rejected) and now_us - self.at_us < GIVEN_UP_US
+
+    def recent_denials(self, now_us: Micros) -> dict[str, tuple[int, Micros]]:
+        """The `denials` of the services that it has not given up."""
+        return {name: last for name, last in self.denials.items() if now_us - last[1] < GIVEN_UP_US}
 
 
 def callers_file(path: Path) -> JsonFile[tuple[RecentCaller, ...]]:
@@ -151,6 +158,19 @@ class RecentCallers:
     def note_refusal(self, title: str, host: str, why: str) -> None:
         """Note a refusal within an association that was accepted."""
         self._change(title, host, refusal_us=wall_us(), refusal=why)
+
+    def note_denial(self, title: str, host: str, services: Iterable[str]) -> None:
+        """Note an association that was accepted, but for none of the services that it wanted.
+
+        Other associations do not end the count: a modality may get its worklist before each study
+        that it cannot store.
+        """
+        now_us = wall_us()
+        denials = self._callers[title, host].recent_denials(now_us)
+        for service in services:
+            count, _ = denials.get(service, (0, 0))
+            denials[service] = count + 1, now_us
+        self._change(title, host, refusal_us=now_us, refusal="service", denials=denials)
 
     def _change(self, title: str, host: str, **fields: Any) -> None:
         if caller := self._callers.get((title, host)):
