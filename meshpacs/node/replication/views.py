@@ -125,7 +125,10 @@ class CopiesView(Frozen):
     """Coordinated studies with fewer copies than wanted."""
     owed_bytes: int
     ready_s: int | None
-    """Seconds until the owed copies are made, at the latest transfers' speed; None if unknown."""
+    """Seconds until the owed copies are made, at the latest transfers' speed.
+
+    None if that is unknown, as while no holder can be reached.
+    """
     held: int
     """Studies that this node keeps for others."""
     held_bytes: int

@@ -53,6 +53,7 @@ async def test_a_deleted_study_exists_once_and_is_out_of_reach_while_its_holder_
     await three.nord.stop()
     await until_listed(west, (STUDY, Risk.OUT_OF_REACH), (STUDY, Risk.ONCE))
     first = await west.service.at_risk.overview(range(1))
+    assert (first.owed, first.ready_s) == (1, None)
     second = await west.service.at_risk.overview(range(1, 2))
     assert [(e.risk, e.holders) for e in first.at_risk] == [(Risk.OUT_OF_REACH, ("Nord",))]
     assert (first.at_risk_more, second.at_risk_more, second.at_risk[0].risk) == (1, 0, Risk.ONCE)

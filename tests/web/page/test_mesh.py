@@ -146,7 +146,7 @@ async def test_only_administrators_see_shared_health_and_unknown_is_never_green(
         await south.stop()
         await has_verdict(north, "South", Verdict.STOPPED, absent=True)
         page, _ = await _shown(north, tmp_path / "off")
-        assert re.search(r"unknown: switched off\s*<small>Last report, [\w ]+: backup", page)
+        assert re.search(r"</span>switched off\s*<small>Last report, [\w ]+: backup", page)
 
 
 async def test_a_notice_shows_its_subject_and_folds_only_its_remedy(tmp_path, monkeypatch):

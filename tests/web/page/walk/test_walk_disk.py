@@ -40,11 +40,11 @@ def test_an_old_study_is_copied_and_then_deleted(north, open_page, tmp_path):
         return tab.get_by_role("button", name="Delete 1 study here")
 
     def preview_until(text):
-        while (button := preview(page)) and not page.get_by_text(text).count():
+        while preview(page) and not page.get_by_text(text).count():
             page.wait_for_timeout(1000)
-        return button
 
-    preview_until("would first be copied").click()
+    preview_until("would first be copied")
+    page.get_by_role("button", name="Copy 1 study first").click()
     expect(page.get_by_text("is first being copied")).to_be_visible()
     preview_until("would be deleted here")
     walk(page, "/settings/disk", preview, second_tab=REFUSED)
