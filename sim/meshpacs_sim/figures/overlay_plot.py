@@ -43,6 +43,8 @@ class OverlayView:
     reached: Collection[int]
     first_arrivals: Pairs
     duplicates: Pairs
+    recalls: Pairs
+    """The queries that the origin sent directly to nodes which the flood had not reached."""
     to_holders: Pairs
     """The hops by which the query went to the holders."""
 
@@ -59,6 +61,7 @@ def overlay_plot(view: OverlayView, note: str) -> Plot:
             ends = [(places[node], places[peer], (np.nan, np.nan)) for node, peer in view.links]
             axes.plot(*np.concatenate(ends).T, color=GREY, linewidth=0.5, label="link", zorder=1)
         for label, pairs, ink, width, dashes in (
+            ("recall by the origin", view.recalls, INK, 0.5, ":"),
             ("duplicate", view.duplicates, RED, 0.6, "--"),
             ("first arrival of the query", view.first_arrivals, BLUE, 0.9, "-"),
             ("path to a holder", view.to_holders, GREEN, 2.4, "-"),

@@ -50,6 +50,11 @@ END_COLUMNS = (
 )  # fmt: skip
 """Usual titles of the columns with the two nodes."""
 
+_UNQUOTED_NAMES = (
+    "If names have spaces, give networkx's write_edgelist a delimiter such as a tab, or save the "
+    "graph as GraphML."
+)
+
 _NO_NAME = re.compile(
     r"|[-+−]?[0-9]*[.,]?[0-9]+(?:[eE][-+]?[0-9]+)?|[\[{]?[0-9,\s]+[\]}]?|#.*|.*[:,]"
 )
@@ -124,6 +129,8 @@ class _Reader:
                 here, there = int(cells[0]), int(cells[1])
             else:
                 cells, attributes = self._cells(text)
+                if attributes and len(cells) > 2:
+                    raise self._no_edge(number, cells, _UNQUOTED_NAMES)
                 here, there = self._edge(number, cells)
                 self._attributes |= dict.fromkeys(attributes)
                 if self._latency:

@@ -20,8 +20,11 @@ Format = Literal["GraphML", "GML"]
 MAX_BYTES = 200_000_000
 """Maximum size of an unpacked file; networkx needs about twenty times as much memory."""
 
-NAME_ATTRIBUTES = {"GraphML": ("name", "label"), "GML": ("label", "name")}
-"""The attributes that name a node, by preference. In GML, networkx writes a node as its `label`."""
+NAME_ATTRIBUTES = {"GraphML": ("name", "label", "id"), "GML": ("label", "name")}
+"""The attributes that name a node, by preference.
+
+In GML, networkx writes a node as its `label`. In GraphML, igraph keeps a file's former ids as `id`.
+"""
 
 _SERIAL_ID = re.compile(r"n?[0-9]+")
 
@@ -115,7 +118,7 @@ def _labels(path: Path, graph: Any, attribute: str, usual: Sequence[str]) -> lis
     if attribute and attribute not in (*known, "id"):
         raise LocalFault(
             f"{path}: no node has the attribute {attribute!r}.",
-            f"Set mesh.topology.names to one of: {', '.join(['id', *known])}.",
+            f"Set mesh.topology.names to one of: {', '.join(dict.fromkeys(['id', *known]))}.",
         )
     if not attribute and all(_SERIAL_ID.fullmatch(str(node)) for node in graph):
         attribute = next((key for key in usual if key in known), "")

@@ -22,6 +22,8 @@ class QueryArrival(NamedTuple):
     receiver: int
     hop: int
     """The number of links from the origin; 0 if the message does not tell."""
+    is_recall: bool = False
+    """Whether the origin has sent it directly, after the flood had missed an answer."""
 
 
 @dataclass
@@ -49,9 +51,10 @@ class QueryDrawing:
         rows = [(what, node, -1, -1) for what, nodes in marked.items() for node in nodes]
         rows += [("link", node, peer, -1) for node, peer in self.links]
         first_hops = {self.origin: 0}
-        for sender, receiver, told in self.arrivals:
+        for sender, receiver, told, is_recall in self.arrivals:
             hop = told or first_hops.get(sender, 0) + 1
-            rows.append(("duplicate" if receiver in first_hops else "query", sender, receiver, hop))
+            what = "recall" if is_recall else "duplicate" if receiver in first_hops else "query"
+            rows.append((what, sender, receiver, hop))
             first_hops.setdefault(receiver, hop)
         columns = [dict(zip(OVERLAY.names, row, strict=True)) for row in rows]
         return pa.Table.from_pylist(columns, OVERLAY)

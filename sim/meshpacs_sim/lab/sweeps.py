@@ -177,6 +177,8 @@ class Sweep:
 
     def _is_idle(self, key: str) -> bool:
         """Whether some runs differ only in this key, and all such runs have identical tables."""
+        if key == "measure.copy_cost":  # it changes only a plot
+            return False
         alike = defaultdict(list)
         for finished in self.done():
             others = sorted((flat_values(finished.values) | {key: None}).items())

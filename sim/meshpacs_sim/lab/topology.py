@@ -195,8 +195,8 @@ class Snap:
     `file`: the file's. `consecutive`: from 0 without gaps, in the same order; a run warns if they
     differ."""
     names: str = ""
-    """GraphML and GML: the attribute with the nodes' names, or `id`. By default `name` or `label`,
-    if the ids are serial numbers."""
+    """GraphML and GML: the attribute with the nodes' names, or `id`. By default `name`, `label` or
+    `id`, if the ids are serial numbers."""
     latency: str | Annotated[int, Meta(ge=3)] = ""
     """The attribute or column with each link's one-way latency: its name, or the column's number
     from 1. It replaces `roads` between neighbours."""

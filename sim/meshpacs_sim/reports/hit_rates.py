@@ -77,12 +77,13 @@ def hit_rate_plots(summaries: Sequence[Summary]) -> Iterator[Plot]:
         return
     has_copies = any(summary.group.scenario.copies.days for summary in summaries)
     of_search = [key for key in keys if key.startswith("search.")]
-    if of_search == keys and STRATEGY in keys and not has_copies:
+    along = _along(points, keys)
+    joined = [point for point in points if point.values.get(along) is not None]
+    share_a_key = along != STRATEGY and joined == points
+    if of_search == keys and STRATEGY in keys and not (has_copies or share_a_key):
         return  # `tradeoff` compares strategies
     if len(keys) == 1 and not of_search:
         return  # `mechanisms` and the plots `by-KEY` show one key
-    along = _along(points, keys)
-    joined = [point for point in points if point.values.get(along) is not None]
     roles = _roles(joined, along, _varying(joined, keys))
     curves = _curve_names(points, roles.curves)
     names = [*dict.fromkeys(curves.values())]

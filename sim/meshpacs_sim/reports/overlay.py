@@ -57,6 +57,7 @@ def view_of(results: Results) -> OverlayView:
         reached=[*nodes("receiver"), *(row["peer"] for row in rows["query"])],
         first_arrivals=pairs("query"),
         duplicates=pairs("duplicate"),
+        recalls=pairs("recall"),
         to_holders=_paths(rows["query"], rows["duplicate"], nodes("holder")),
     )
 
@@ -94,4 +95,7 @@ def _counts(view: OverlayView) -> str:
             f"{text} Reached nodes received any message of the search; the kernel keeps paths "
             "only for floods."
         )
-    return f"{text} Duplicate arrivals: {len(view.duplicates)}."
+    text += f" Duplicate arrivals: {len(view.duplicates)}."
+    if view.recalls:
+        text += f" Answers were missing, so the origin sent recalls to {len(view.recalls)} more."
+    return text

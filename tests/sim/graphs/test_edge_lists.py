@@ -216,6 +216,17 @@ def test_adjacency_lists_are_refused(tmp_path, text):
     assert "adjacency lists" in caught.value.mend.lower()
 
 
+@pytest.mark.parametrize("first", ["Boston", "New York"])
+def test_networkx_names_with_spaces_need_another_delimiter(tmp_path, first):
+    graph = nx.path_graph([first, "Albany", "San Jose", "Reno"])
+    nx.set_edge_attributes(graph, 4, "weight")
+    with pytest.raises(LocalFault) as caught:
+        read_graph(saved(tmp_path, "\n".join(nx.generate_edgelist(graph))), latency="weight")
+    assert "delimiter" in caught.value.mend
+    with_tabs = saved(tmp_path, "\n".join(nx.generate_edgelist(graph, "\t")))
+    assert set(read_graph(with_tabs, latency="weight").names) == set(graph)
+
+
 def test_names_in_an_unknown_encoding_are_refused(tmp_path):
     with pytest.raises(LocalFault, match="line 2") as caught:
         read_graph(saved(tmp_path, "Bonn;Ulm\nKöln;Ulm\n", "cp1252"))

@@ -98,6 +98,11 @@ def test_strategies_with_one_ttl_each_are_named_by_their_strategy():
     assert curves(plot.figure.axes[0]) == {"ball": [10, 10], "ttl flood": [100, 100]}
 
 
+def test_strategies_that_share_their_ttls_get_a_curve_each():
+    (plot,) = plots(grid({"search.strategy": ["ball", "ttl_flood"], "search.ttl": [1, 2]}))
+    assert curves(plot.figure.axes[0]) == {"ball": [10, 100], "ttl flood": [10, 100]}
+
+
 def test_no_panel_is_left_out():
     lists = {"search.ttl": [1, 2], "content.zipf": [0.0, 1.0], "mesh.size": range(20, 27)}
     drawn = plots(grid(lists))

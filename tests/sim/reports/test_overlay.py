@@ -49,6 +49,14 @@ def test_the_drawing_has_the_nodes_duplicates_and_holders_of_its_query(values: A
     assert all(hops[holder] <= values["search"].get("ttl", 40) for holder in found)
 
 
+def test_recalls_after_a_crash_are_not_drawn_as_the_path_of_the_flood() -> None:
+    results = run(BASE.vary({"search": {"strategy": "ball", "ttl": 2}, "faults": CRASH})).results
+    view = view_of(results)
+    assert view.recalls
+    assert len(view.reached) + len(view.recalls) == results.queries.to_pylist()[2]["reached"]
+    assert {tuple(sorted(it)) for it in (*view.first_arrivals, *view.to_holders)} <= {*view.links}
+
+
 @pytest.mark.parametrize("fidelity", ["engine", "kernel"])
 def test_drawing_changes_no_result(fidelity: str) -> None:
     scenario = BASE.vary({"fidelity": fidelity})
