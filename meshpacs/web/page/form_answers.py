@@ -16,6 +16,9 @@ from meshpacs.web.page.forms import ChangedMeanwhile, Doubt
 ONCE = "x-form"
 """The header of the script's requests. Its random value stays the same if a form is sent again."""
 
+LOST = "x-lost-forms"
+"""The header with the values of `ONCE` of a form's unanswered attempts, before it was changed."""
+
 
 class SecretPage(HTMLResponse):
     """An answer to a form that is shown once, and then forgotten."""

@@ -8,6 +8,7 @@ from meshpacs.node.patients.person import Person
 from meshpacs.node.patients.views import Relation, StudyPatient
 from meshpacs.query.mixed_studies import Decision
 from meshpacs.web.page.forms import Form, invalid_form
+from meshpacs.web.page.study_rows import shown_patient
 from meshpacs.web.page.view_base import PageWriter, done
 
 
@@ -15,7 +16,8 @@ async def decision_in(form: Form, patients: Patients, person: Person) -> tuple[s
     """The other study in the form of a match, and whether staff confirm that it is `person`'s.
 
     Raises:
-        LocalFault: somebody has decided meanwhile. Views offer only matches that are undecided.
+        LocalFault: somebody has corrected one of the two patients meanwhile, or has decided. Views
+            offer only matches that are undecided.
     """
     if form.get("same") not in ("yes", "no"):
         raise invalid_form()
@@ -27,7 +29,9 @@ async def decision_in(form: Form, patients: Patients, person: Person) -> tuple[s
         and other.patient != person.patient
         and patients.links.decision(person.patient, other.patient) is Decision.LINKED
     )
-    form.check("decided" if is_confirmed or relation is Relation.REJECTED else "undecided")
+    is_decided = is_confirmed or relation is Relation.REJECTED
+    patients_now = shown_patient(person.study), shown_patient(other.study)
+    form.check("decided" if is_decided else patients_now)
     return other_uid, form["same"] == "yes"
 
 

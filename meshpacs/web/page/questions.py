@@ -83,7 +83,8 @@ class QuestionViews(Views):
     async def show(self, request: Request) -> Response:
         """Show a question with its answers.
 
-        With `part`, show only the question and its state, which does not open it.
+        With `part`, show only the question and its state, which does not open it. `answers` is
+        then the number of answers that the view has.
         """
         questions = self._node.questions
         name = request.path_params["question"]
@@ -91,12 +92,17 @@ class QuestionViews(Views):
             question = None
             with suppress(LocalFault):  # the part says that the question has gone
                 question = await questions.view(name)
-            return self._writer.page(request, "question_state.html", question=question)
+            count = str(len(question.answers)) if question else ""
+            has_new_answer = request.query_params.get("answers", count) != count
+            return self._writer.page(
+                request, "question_state.html", question=question, has_new_answer=has_new_answer
+            )
         question = await questions.open(name)
         return self._writer.page(
             request,
             "question.html",
             question=question,
+            has_new_answer=False,
             progress=_progress(question),
             reports={report.uid: report for report in await questions.reports(name)},
             fields={},

@@ -15,7 +15,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.person_names import person_name, readable_names
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in, study_uid_of
 from meshpacs.node.patients.timeline import Timeline
 from meshpacs.node.patients.views import Comparison, Relation
 from meshpacs.query.merge import Match
@@ -32,6 +32,10 @@ class Clinic(Frozen):
     partial: bool
     """Whether it has only a part of the study."""
     is_owner: bool = False
+
+
+ShownPatient = tuple[tuple[str, ...], str, str]
+"""The names, Patient ID and birth date by which a user judges whether two studies match."""
 
 
 class StudyRow(Frozen):
@@ -64,6 +68,10 @@ class StudyRow(Frozen):
     is_mixed: bool = False
 
     @property
+    def patient(self) -> ShownPatient:
+        return self.names, self.number, self.born
+
+    @property
     def title(self) -> str:
         """The study's description, preceded by those modalities that it does not start with."""
         modalities = [
@@ -71,6 +79,12 @@ class StudyRow(Frozen):
         ] or self.modalities
         unnamed = [modality for modality in modalities if not self.description.startswith(modality)]
         return " ".join([*unnamed, self.description]).strip()
+
+
+def shown_patient(match: Match) -> ShownPatient:
+    """The `patient` of a study's row."""
+    names = readable_names(stripped_text(match.record, PATIENT_NAME))
+    return names, patient_id_in(match.record).number, stripped_text(match.record, BIRTH_DATE)
 
 
 def study_row(node: WholeNode, match: Match, names: Mapping[NodeId, str]) -> StudyRow:

@@ -22,7 +22,7 @@ from meshpacs.web.callers import (
 )
 from meshpacs.web.error_responses import error_response
 from meshpacs.web.page.advice import advice_text
-from meshpacs.web.page.form_answers import ONCE, for_script
+from meshpacs.web.page.form_answers import LOST, ONCE, for_script
 from meshpacs.web.page.forms import result_key
 from meshpacs.web.page.view_base import (
     Effect,
@@ -111,14 +111,21 @@ class ViewHandler:
 
         if self._view.role is None or caller is None or caller.session is None:
             return for_script(request, await act())
-        key = hashlib.sha256(f"{request.headers[ONCE]} {path_of(request)}".encode()).hexdigest()[
-            :24
-        ]
-        response = await caller.session.submissions.once(key, act)
+        submissions = caller.session.submissions
+        lost = (_key_of(request, once) for once in request.headers.get(LOST, "").split())
+        if self._view.effect is not Effect.READS and any(map(submissions.outcome, lost)):
+            error = LocalFault(
+                "This form has already taken effect, without your latest changes.",
+                "Check the result in another tab, and change it there. If you send the form again, "
+                "it acts a second time.",
+            )
+            return self._writer.error(request, error, 400)
+        key = _key_of(request, request.headers[ONCE])
+        response = await submissions.once(key, act)
         is_kept = response.status_code < 400
         if is_kept and self._view.effect is Effect.CHANGES and (asking := result_key(request)):
             # Back must not ask again what has been answered.
-            caller.session.submissions.replace(asking, Response())
+            submissions.replace(asking, Response())
         return for_script(request, response, address(request, f"/result/{key}") if is_kept else "")
 
     async def _answer_in_turn(self, request: Request) -> ASGIApp:
@@ -145,3 +152,8 @@ class ViewHandler:
         if isinstance(response, EventStream):
             response.translate = partial(advice_text, texts_of(request).language)
         return response
+
+
+def _key_of(request: Request, once: str) -> str:
+    """The key under which a session keeps the outcome of a form with this value of `ONCE`."""
+    return hashlib.sha256(f"{once} {path_of(request)}".encode()).hexdigest()[:24]

@@ -11,7 +11,7 @@ import { ask, pageText, Refusal } from "./node_requests.js";
 
 /** @type {WeakMap<HTMLFormElement, Sender>} */
 const senders = new WeakMap();
-/** @type {WeakMap<HTMLFormElement, {content: string, once: string}>} The last request, until it has succeeded. */
+/** @type {WeakMap<HTMLFormElement, {content: string, once: string, lost: string[]}>} The last request, until it is answered. */
 const attempts = new WeakMap();
 /** @type {WeakMap<HTMLFormElement, Record<string, string | null>>} Others' values that the user has been told of. */
 const overruled = new WeakMap();
@@ -28,7 +28,8 @@ const randomKey = () => crypto.getRandomValues(new BigUint64Array(2)).join("");
 export const sendWith = (form, sender) => void senders.set(form, sender);
 
 /**
- * Send a body in a form's name, and return the node's JSON. The same body again acts once, until it has succeeded.
+ * Send a body in a form's name, and return the node's JSON. While no answer arrives, the same body acts once.
+ * A changed one names the keys of the earlier attempts, so that the node refuses it if one of them has acted.
  * @param {HTMLFormElement} form
  * @param {string | URL} address
  * @param {URLSearchParams | File} body
@@ -37,11 +38,18 @@ export const sendWith = (form, sender) => void senders.set(form, sender);
 export async function post(form, address, body, headers = {}) {
   const content = JSON.stringify([address, headers, body instanceof File ? [body.name, body.size, body.lastModified] : `${body}`]);
   const last = attempts.get(form);
-  const once = last?.content === content ? last.once : randomKey();
-  attempts.set(form, { content, once });
-  const answer = await (await ask(address, { method: "POST", body, headers: { ...headers, "X-Form": once } })).json();
-  attempts.delete(form);
-  return answer;
+  const lost = last && !senders.has(form) ? [...last.lost, last.once] : []; // a view's script may send several bodies
+  const attempt = last?.content === content ? last : { content, once: randomKey(), lost };
+  attempts.set(form, attempt);
+  const keys = { "X-Form": attempt.once, "X-Lost-Forms": attempt.lost.join(" ") };
+  try {
+    const answer = await (await ask(address, { method: "POST", body, headers: { ...headers, ...keys } })).json();
+    attempts.delete(form);
+    return answer;
+  } catch (error) {
+    if (error instanceof Refusal) attempts.delete(form);
+    throw error;
+  }
 }
 
 /** @param {FormData} data */

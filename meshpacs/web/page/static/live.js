@@ -4,7 +4,7 @@
 // refreshes) and `data-at-once` (it was written without its content). The answer is the content, or any
 // HTML with an element of the part's id, which replaces the part and may end its refreshing. A redirect
 // is followed by the whole view, and after "No Content" the part stays as it is.
-// Each row needs an id, or a button with the focus becomes another row's.
+// Each row needs an id, or its button loses the focus when another row comes or goes.
 
 import { changedFields, hasUnsentText } from "./forms.js";
 import { ask, pageText, Refusal } from "./node_requests.js";
@@ -18,6 +18,9 @@ const SILENT_MS = 15_000;
 const GIVE_UP_MS = 60_000;
 /** A request that got no answer is repeated this soon. */
 const RETRY_MS = 3000;
+
+/** A click this soon after a refresh was aimed at the button or row that was there before. */
+export const REACTION_MS = 700;
 
 /** @typedef {(background: {signal: AbortSignal, headers: Record<string, string>}) => Promise<void>} Loader */
 /** @typedef {{dueMs: number, shownMs: number, askedMs: number | null, problem: string, load?: Loader}} State */
@@ -65,12 +68,43 @@ function isInUse(old, fresh) {
   return subjectOf(old) === subjectOf(fresh) && (Boolean(old.ariaBusy) || Object.keys(changedFields(old)).length > 0);
 }
 
+/** @type {{place: DOMRect, subject: string, untilMs: number}[]} The buttons of forms before the latest refreshes. */
+let formerButtons = [];
+
+/** @param {Element} part */
+function rememberButtons(part) {
+  const untilMs = performance.now() + REACTION_MS;
+  formerButtons = formerButtons.filter((button) => button.untilMs > performance.now());
+  for (const button of part.querySelectorAll("button")) {
+    if (!button.form || button.closest("details:not([open])")) continue;
+    formerButtons.push({ place: button.getBoundingClientRect(), subject: subjectOf(button.form), untilMs });
+  }
+}
+
+addEventListener("click", (event) => {
+  const { clientX: x, clientY: y, detail: isByPointer } = event;
+  const form = /** @type {Element} */ (event.target).closest("button")?.form;
+  const aimedAt = formerButtons.find(
+    ({ place, untilMs }) => untilMs > performance.now() && place.left <= x && x <= place.right && place.top <= y && y <= place.bottom,
+  );
+  if (isByPointer && form && aimedAt && aimedAt.subject !== subjectOf(form)) event.preventDefault();
+});
+
+/** What the form with the focus acts on. */
+function focusedSubject() {
+  const form = document.activeElement?.closest("form");
+  return form && subjectOf(form);
+}
+
 /**
  * Give a part new content. The focus, open panels, edited forms and a form's message stay.
+ * Neither the focus nor a click passes to a form that acts on something else.
  * @param {Element} part
  * @param {string | Element} fresh its content, or the element that it becomes
  */
 export function update(part, fresh) {
+  rememberButtons(part);
+  const focused = focusedSubject();
   Idiomorph.morph(part, fresh, {
     morphStyle: typeof fresh === "string" ? "innerHTML" : "outerHTML",
     callbacks: {
@@ -79,6 +113,7 @@ export function update(part, fresh) {
       beforeAttributeUpdated: (/** @type {string} */ name) => name !== "open",
     },
   });
+  if (focusedSubject() !== focused) /** @type {HTMLElement | null} */ (document.activeElement)?.blur();
 }
 
 /** @param {HTMLElement} part @param {Parameters<Loader>[0]} background */

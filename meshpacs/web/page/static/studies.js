@@ -1,7 +1,7 @@
 // The view "Studies": lists the studies of other clinics as they arrive.
 
 import { post, shownFields } from "./forms.js";
-import { loadWith, refreshSoon, update } from "./live.js";
+import { loadWith, REACTION_MS, refreshSoon, update } from "./live.js";
 import { ask, pageText, Refusal } from "./node_requests.js";
 
 const search = document.getElementById("search");
@@ -13,9 +13,6 @@ const pager = document.getElementById("pager");
 
 /** The HTTP status for a search that the node no longer knows. */
 const FORGOTTEN = 410;
-
-/** A click this soon after a row has moved was aimed at the row that was there before. */
-const REACTION_MS = 700;
 
 search.querySelector(".filters").addEventListener("change", ({ target }) => {
   if (target.name === "period") search.since.value = search.until.value = "";

@@ -58,7 +58,14 @@ from meshpacs.query.query import Query
 from meshpacs.typed.modalities import MODALITIES, unusual_modality
 from meshpacs.web.page.forms import Doubt, Form, day_in, read_form
 from meshpacs.web.page.match_decisions import after_rejection, decision_in
-from meshpacs.web.page.study_rows import Candidate, StudyRow, candidates, study_row
+from meshpacs.web.page.study_rows import (
+    Candidate,
+    ShownPatient,
+    StudyRow,
+    candidates,
+    shown_patient,
+    study_row,
+)
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import HEADERS, Effect, Views, caller_of, done, get, post, texts_of
 from meshpacs.web.users import UserRole
@@ -77,6 +84,7 @@ class _Row(Frozen, kw_only=True):
     """One examination."""
 
     entry: Entry
+    subject: ShownPatient
     names: tuple[str, ...]
     referrer: str
     name: str
@@ -195,6 +203,7 @@ class ScheduledViews(Views):
         shown = max(PRIORS_SHOWN, len(selected))
         return _Row(
             entry=entry,
+            subject=shown_patient(timeline.person.study),
             names=readable_names(entry.patient_name),
             referrer=person_name(entry.referrer),
             name=step.file.stem if step.file.parent == self._worklist.entries_folder else "",

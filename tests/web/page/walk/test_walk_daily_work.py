@@ -98,30 +98,84 @@ def entries(node, patient_id):
 
 
 def test_an_examination_is_scheduled_once(clinics, page):
-    walk(page, "/scheduled/{entry}", examination("1", "Eins"))
-    assert len(entries(clinics[0], "1")) == 1
+    walk(page, "/scheduled/{entry}", examination("E1", "Eins"))
+    assert len(entries(clinics[0], "E1")) == 1
+
+
+def test_a_form_that_is_changed_after_its_answer_was_lost_does_not_act_again(clinics, page):
+    def lose_answer(sent):
+        sent.fetch()
+        sent.fulfill(status=502, body="Bad Gateway")
+
+    button = examination("E4", "Vier")(page)
+    page.route("**/scheduled/new", lose_answer, times=1)
+    button.click()
+    expect(page.get_by_role("alert")).to_contain_text("the result is unknown")
+    page.locator("[name=time]").fill("10:00")
+    button.click()
+    expect(page.get_by_role("alert")).to_contain_text("has already taken effect")
+    assert len(entries(clinics[0], "E4")) == 1
+
+
+@pytest.mark.parametrize("corrected", ["prior", "own study"])
+def test_a_match_is_not_confirmed_once_a_patient_was_corrected(clinics, page, tmp_path, corrected):
+    family = corrected.split()[0].title()
+    own = imported(clinics[0], tmp_path, f"N{family}", PatientName=f"{family}^Ana")
+    prior = imported(clinics[1], tmp_path, f"S{family}", PatientName=f"{family}^Anna")
+    page.goto(f"/patients/{own.uid}")
+    button = page.get_by_role("button", name="Same patient").first
+    button.wait_for()
+    node, study = (clinics[1], prior) if corrected == "prior" else (clinics[0], own)
+    node.run("correct", study.uid, "--name", "Fremd, Olga", "--birth-date", "1931-01-01", "--yes")
+    eventually(page, lambda: "Fremd" in page.request.get(f"/patients/{study.uid}").text())
+    button.click()
+    expect(page.get_by_role("alert")).to_contain_text("has changed since it was shown")
+
+
+def test_neither_the_focus_nor_a_click_passes_to_the_button_of_another_row(page):
+    page.clock.install()
+    page.goto("/scheduled")
+    page.evaluate("""async () => {
+        const { update } = await import(document.querySelector("script[src$='live.js']").src);
+        const part = document.querySelector("main");
+        const row = (id) => `<form method="post"><input type="hidden" value="${id}"><button>Same</button></form>`;
+        window.sent = 0;
+        part.addEventListener("submit", (event) => { event.preventDefault(); window.sent += 1; });
+        part.innerHTML = row(1) + row(2);
+        window.removeFirst = () => update(part, row(2));
+    }""")  # noqa: E501
+    button = page.get_by_role("button", name="Same").first
+    button.focus()
+    page.clock.pause_at(page.evaluate("Date.now()") / 1000 + 1)
+    page.evaluate("removeFirst()")
+    page.keyboard.press("Enter")
+    button.click()
+    assert page.evaluate("sent") == 0
+    page.clock.fast_forward(1000)
+    button.click()
+    assert page.evaluate("sent") == 1
 
 
 @pytest.mark.release
 def test_an_examination_keeps_the_changes_of_two_tabs_and_is_cancelled(clinics, page):
-    examination("2", "Zwei", modality="QQ")(page).click()
+    examination("E2", "Zwei", modality="QQ")(page).click()
     page.get_by_label("Our device asks").check()
     page.get_by_role("button", name="Save").click()
     page.wait_for_url(f"**{DAY}")
-    (name,) = entries(clinics[0], "2")
+    (name,) = entries(clinics[0], "E2")
     path = f"/scheduled/{name}"
     other = form(path, "Save", description="Hip")
     walk(page, "/scheduled/{entry}", form(path, "Save", time="11:30"), second_tab=other)
-    entry = entries(clinics[0], "2")[name]
+    entry = entries(clinics[0], "E2")[name]
     assert (entry.time, entry.description) == ("113000", "Hip")
     decide(page, "/scheduled/{entry}/cancel", form(DAY, "Cancel", "tr:has-text('Zwei')"), asks=True)
-    assert not entries(clinics[0], "2")
+    assert not entries(clinics[0], "E2")
 
 
 @pytest.mark.release
 def test_a_possible_prior_is_decided_once(clinics, page, tmp_path):
     imported(clinics[1], tmp_path, "S3", PatientName="Drei^Anna")
-    examination("3", "Drei", given="Ana", birth_date="1970-02-14")(page).click()
+    examination("E3", "Drei", given="Ana", birth_date="1970-02-14")(page).click()
     page.wait_for_url(f"**{DAY}")
     reject, undo, confirm = (
         form(DAY, button, "tr:has-text('Drei')")
@@ -261,6 +315,19 @@ def test_a_question_says_that_it_is_withdrawn_and_keeps_the_typed_answer(clinics
     page.get_by_role("button", name="Send answer").click()
     expect(page.locator("#answer [role=alert]")).to_contain_text("withdrawn")
     expect(page.get_by_label("Answer", exact=True)).to_have_value("No tear.")
+
+
+@pytest.mark.release
+def test_an_open_question_offers_the_answer_of_a_colleague(clinics, page, tmp_path):
+    question = ask(clinics, imported(clinics[1], tmp_path), "Swollen?")
+    page.clock.install()
+    opened(page, question)
+    clinics[0].run("question", "answer", question, "--text", "No swelling.")
+    refresh(page)
+    page.get_by_role("link", name="Show the new answer").click()
+    expect(page.get_by_text("No swelling.")).to_be_visible()
+    refresh(page)
+    expect(page.get_by_text("Show the new answer")).to_have_count(0)
 
 
 @pytest.mark.release
