@@ -111,10 +111,11 @@ def overview_lines(view: Json) -> Lines:
     if view["out_of_reach"]:
         yield Line(f"  {view['out_of_reach']} out of reach: no holder can be reached.", "yellow")
     if view["only_here"]:
-        yield Line(f"  {view['only_here']} exist only once.", "yellow")
+        yield Line(f"  {plural(view['only_here'], 'exists', 'exist')} only once.", "yellow")
     if view["owed"]:
         ready = "" if view["ready_s"] is None else f", ready in {duration(view['ready_s'] * 10**6)}"
-        yield Line(f"  {view['owed']} lack copies: {size(view['owed_bytes'])}{ready}.", "yellow")
+        owed = plural(view["owed"], "lacks", "lack")
+        yield Line(f"  {owed} copies: {size(view['owed_bytes'])}{ready}.", "yellow")
         if (view["ready_s"] or 0) > SLOW_S:
             yield "  `meshpacs copies export` brings them on a portable disk."
     yield from _delay_lines(view)
