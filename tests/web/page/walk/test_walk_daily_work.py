@@ -185,7 +185,8 @@ def test_a_possible_prior_is_decided_once(clinics, page, tmp_path):
     walk(page, "/scheduled/{entry}/match", undo, second_tab=undo)  # the second finds nothing
     decide(page, "/scheduled/{entry}/match", confirm)
     page.goto(DAY)
-    expect(page.locator("tr:has-text('Drei') .priors")).not_to_contain_text("Possibly")
+    priors = page.locator("tr:has-text('Drei') .priors")  # other tests add similar patients, folded
+    expect(priors).not_to_contain_text("Possibly", use_inner_text=True)
 
 
 # ---------------------------------------------------------------- practice software

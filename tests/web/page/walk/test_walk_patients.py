@@ -93,8 +93,9 @@ def test_the_second_of_two_decisions_on_a_patient_is_refused(clinics, page, stor
     path = f"/patients/{own.uid}"
     walk(page, "/timeline/{study}", form(path, "Different patient"), second_tab=REFUSED)
     assert relation(clinics[0], own, other) == "rejected"
+    undo = form(path, "Undo")(page)
     with page.expect_event("load"):
-        form(path, "Undo")(page).click()
+        undo.click()
     assert relation(clinics[0], own, other) == "possible"
 
 
