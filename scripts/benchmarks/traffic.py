@@ -21,6 +21,7 @@ from meshpacs.query.order import STUDY_DATE
 from meshpacs.web.page.mesh.mesh import OVERLAY_S
 from meshpacs.web.page.studies.studies import REFRESH_S
 from meshpacs.web.page.studies.study_filters import PAGE_ROWS
+from meshpacs.web.page.worklist.scheduled import PRIORS_S
 from testbed.grown_mesh import USUAL
 from testbed.images import Study, small_image
 from testbed.internet import address_of, internet
@@ -38,8 +39,8 @@ SCHEDULED = 20
 WORKING_DAY_S = 10 * 3600
 DAILY_CHANGES = 120
 DAILY_SEARCHES = 20
-DAILY_SCHEDULED_LOADS = 120
-"""The view "Scheduled" does not refresh itself. A user is assumed to load it every five minutes."""
+DAILY_SCHEDULED_LOADS = DAILY_CHANGES + WORKING_DAY_S // PRIORS_S
+"""The open view "Scheduled" searches for priors after each change here, and after `PRIORS_S`."""
 DAILY_GOAL = under(50)
 
 PAGE_POLL_S = 10
