@@ -108,7 +108,8 @@ def test_an_upload_of_several_requests_counts_each_file_and_asks_for_each_patien
 
 def test_a_cancelled_upload_counts_the_files_that_it_has_not_sent(nodes, open_page, tmp_path):
     files = [instance(300 + number, study=HERE) for number in range(4)]
-    files[1] = changed(instance(1, study="1.2.826.0.1.83"), PatientID="83")
+    # Either patient may be asked about first, and is then stored. Other tests search for Muster.
+    files[1] = changed(instance(1, study="1.2.826.0.1.83"), PatientID="83", PatientName="Other^Eva")
     for number, file in enumerate(files):
         (tmp_path / f"{number}.dcm").write_bytes(file)
     page = open_page(nodes[0], "/upload", role="staff")
