@@ -163,7 +163,7 @@ def _sign_in(playwright: Playwright, node: NodeProcess, namespace: str) -> Page:
     page.get_by_label("Name").fill(USER)
     page.get_by_label("Password").fill(PASSWORD)
     page.get_by_role("button", name="Sign in").click()
-    page.wait_for_url("**/studies*")
+    page.wait_for_url(lambda url: "/sign-in" not in url)
     return page
 
 
