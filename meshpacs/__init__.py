@@ -3,7 +3,7 @@
 `meshpacs.connect()` returns a client for the node on this host; see `meshpacs help python`.
 """
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
 """The release's version. It is set here alone."""
 
 
