@@ -1,4 +1,4 @@
-"""Measures how many true pairs and how many strangers the search for priors offers.
+"""Measures how many true pairs and how many false ones the search for priors offers.
 
     .venv/bin/python scripts/measure_matching.py dataset3.csv
 
@@ -18,7 +18,7 @@ from meshpacs.node.patients.views import Relation
 from meshpacs.query.merge import Match
 from meshpacs.query.same_person import Demographics
 
-STRANGERS = 20_000
+FALSE_PAIRS = 20_000
 
 
 def read_patients(file: Path) -> dict[str, Demographics]:
@@ -44,7 +44,7 @@ def report(title: str, pairs: Iterable[tuple[Demographics, Demographics]]) -> No
 
 
 def main() -> None:
-    """Compare each original with its duplicates, and with strangers who get its birth date."""
+    """Compare each original with its duplicates, and with others who get its birth date."""
     patients = read_patients(Path(sys.argv[1]))
     true_pairs = []
     for name, duplicate in patients.items():
@@ -54,8 +54,10 @@ def main() -> None:
     report("true pairs", true_pairs)
     originals = [each for name, each in patients.items() if name.endswith("-org")]
     dice = random.Random(1)
-    drawn = (dice.sample(originals, 2) for _ in range(STRANGERS))
-    report("strangers", ((one, other._replace(birth_date=one.birth_date)) for one, other in drawn))
+    drawn = (dice.sample(originals, 2) for _ in range(FALSE_PAIRS))
+    report(
+        "false pairs", ((one, other._replace(birth_date=one.birth_date)) for one, other in drawn)
+    )
 
 
 if __name__ == "__main__":

@@ -20,16 +20,16 @@ TESTS = {
         "test_nobody_returns_under_another_name_by_an_expired_invite",
     ),
     "Slow loris": (
-        "test_a_slow_stranger_is_disconnected_at_the_deadline",
+        "test_a_slow_outsider_is_disconnected_at_the_deadline",
         "test_a_request_ends_if_its_body_arrives_too_slowly",
     ),
     "10,000 half-open connections": (
-        "test_strangers_cannot_displace_a_member_with_a_slow_connection",
+        "test_outsiders_cannot_displace_a_member_with_a_slow_connection",
         "test_many_connections_without_the_token_do_not_keep_its_owner_out",
     ),
     "Using up file handles": (
         "test_a_node_continues_when_it_may_open_no_more_files",
-        "test_strangers_fill_no_log",
+        "test_outsiders_fill_no_log",
     ),
     "Id poisoning": ("test_a_forged_ask_is_the_peers_fault_and_is_not_remembered",),
     "A question about another clinic's study": (
@@ -141,7 +141,7 @@ TESTS = {
     ),
     "Links on a portable disk": ("test_links_on_a_disk_lead_to_no_other_files",),
     "Theft of the token file": ("test_other_users_of_the_machine_cannot_read_any_file_of_a_home",),
-    "Web pages": ("test_requests_from_strangers_or_web_pages_and_too_large_ones_are_refused",),
+    "Web pages": ("test_requests_from_outsiders_or_web_pages_and_too_large_ones_are_refused",),
     "A worklist folder": ("test_a_hanging_network_share_blocks_no_other_threads",),
     "Changed bytes on the disk": ("test_all_bytes_are_read_again_for_a_request",),
     "Compressed pixels that harm a decoder": ("test_a_failing_decoder_affects_one_instance",),

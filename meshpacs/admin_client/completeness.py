@@ -8,7 +8,7 @@ from meshpacs.common.errors import Unavailable
 
 UNSOUGHT = {
     "no_consent": "No other clinic was asked, because the patient's consent is not recorded.",
-    "placeholder": "The patient was not named to separate practices, because strangers could have "
+    "placeholder": "The patient was not named to separate practices, because others could have "
     "this name and birth date. Complete them with `meshpacs correct STUDY_UID`.",
 }
 """Why a patient's priors were not sought at other clinics."""

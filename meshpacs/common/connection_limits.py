@@ -148,7 +148,7 @@ class ConnectionLimiter:
             log.warning(
                 "connections_not_accepted",
                 cause=os.strerror(error.errno or 0),
-                strangers=len(self._unidentified),
+                unidentified=len(self._unidentified),
             )
 
     @contextmanager

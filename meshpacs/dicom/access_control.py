@@ -131,7 +131,7 @@ class AccessControl(Mutable):
                 trying.setdefault(caller.title, []).append(caller)
         for title, rejected in trying.items():
             # A title that was served while others used it has to be silent for a day. Otherwise a
-            # stranger could cause an alert in each pause of the device, from a new address.
+            # outsider could cause an alert in each pause of the device, from a new address.
             first_us = max(min(caller.rejected_since_us for caller in rejected), now_us - DAY_US)
             silent = partial(
                 silent_entries, title, entries=self.ae_registry.titled(title), callers=callers

@@ -1,8 +1,8 @@
 """What the recent callers say about the entries of the AE registry.
 
 Any host can call with a listed title. So a caller at another address may be the device after a
-change of its address, a second device, or a stranger. The one evidence that the node has is whether
-the entry's own address has been served since.
+change of its address, a second device, or an outsider. The one evidence that the node has is
+whether the entry's own address has been served since.
 """
 
 from collections.abc import Iterable, Sequence

@@ -59,7 +59,7 @@ class OperatedNode(NodeService):
             foreign_ids = ForeignIds(archive, own_issuer, reported)
             old_homes = backup.old_home_import(self)
             token = trio.lowlevel.current_trio_token()
-            intercept: Intercept = partial(self.additions.intercept_import, token)
+            intercept: Intercept = partial(self.arrival_gate.intercept_import, token)
             if not issuer:
                 intercept = foreign_ids.watching(intercept)
             source = Importer(

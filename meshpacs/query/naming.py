@@ -2,7 +2,7 @@
 
 A patient is named by an exact birth date, a family name and a given name, as in the demographic
 query of IHE XCPD. Patient IDs, accession numbers and UIDs name nobody, because they can be
-enumerated. Nor do placeholders such as `Unknown^Unknown` or 1900-01-01, which strangers share.
+enumerated. Nor do placeholders such as `Unknown^Unknown` or 1900-01-01, which many people share.
 """
 
 import re
@@ -93,7 +93,7 @@ def is_placeholder_group(words: Collection[str]) -> bool:
 
 
 def is_placeholder(name: str) -> bool:
-    """Whether a name stands for an unidentified patient, so that strangers share it."""
+    """Whether a name stands for an unidentified patient, so that many people share it."""
     groups = [words for words in _words(name) if words]
     return bool(groups) and all(map(is_placeholder_group, groups))
 

@@ -222,7 +222,7 @@ def compare_records(one: Record, other: Record, ids: Ids = Ids.AS_WRITTEN) -> Re
 def alike_names(one: Patient, other: Patient) -> int:
     """How many of family name and given name are equal or near; 0 without one real birth date.
 
-    Such patients are only offered to staff: some strangers share a birth date and a name, too.
+    Such patients are only offered to staff: different people share a birth date and a name, too.
     """
     if _births(one.birth_date, other.birth_date) is not _Births.EQUAL:
         return 0

@@ -6,8 +6,8 @@ from meshpacs.common.structs import replace
 from meshpacs.mesh.protocol.answers import packed_rows
 from meshpacs.query.order import NEWEST_FIRST
 from tests.canary.patients import ERASED
+from tests.node.incoming.test_arrival_gate import IMAGES, erase
 from tests.node.stored_files import changed, store
-from tests.node.test_additions import IMAGES, erase
 from tests.node.whole_nodes import ALL_STUDIES, local_mesh
 
 pytestmark = pytest.mark.expensive

@@ -7,14 +7,14 @@ import pytest
 from tests.canary.patients import ERASED
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.erasure.erasing_nodes import held, pass_a_week
-from tests.node.local_ids.test_restored_instances import exported, receive
-from tests.node.stored_files import changed, store
-from tests.node.test_additions import (
+from tests.node.incoming.test_arrival_gate import (
     IMAGES,
     erase,
     owned,
     short_pauses,  # noqa: F401 - a fixture
 )
+from tests.node.local_ids.test_restored_instances import exported, receive
+from tests.node.stored_files import changed, store
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

@@ -42,7 +42,7 @@ HIDING_PLACES = {
     "hidden part of a query",
     "envelope",
 }
-"""What a stranger receives only from a practice that hides its patients from it."""
+"""What a non-partner receives only from a practice that hides its patients from it."""
 
 
 class RecordingClinic(Clinic):

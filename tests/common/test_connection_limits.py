@@ -158,7 +158,7 @@ async def test_other_errors_of_a_listener_are_raised() -> None:
             nursery.start_soon(accept, [FailingListener([errno.EBADF])], serve)  # type: ignore[arg-type]
 
 
-async def test_strangers_fill_no_log(autojump_clock: trio.abc.Clock) -> None:
+async def test_outsiders_fill_no_log(autojump_clock: trio.abc.Clock) -> None:
     told = RefusalLog()
     with structlog.testing.capture_logs() as logs:
         await trio.sleep(100)

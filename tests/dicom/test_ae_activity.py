@@ -109,7 +109,7 @@ def test_a_wrong_called_title_is_a_problem_only_from_the_listed_address(clinic):
     assert "Enter MESHPACS" in clinic.problems[0].mend
 
 
-def test_a_stranger_causes_one_problem_for_a_title_and_none_while_the_device_works(clinic):
+def test_an_outsider_causes_one_problem_for_a_title_and_none_while_the_device_works(clinic):
     clinic.call(NEW, REPEATED)
     (first,) = clinic.problems
     clinic.call(THIRD, REPEATED)
@@ -123,7 +123,7 @@ def test_a_stranger_causes_one_problem_for_a_title_and_none_while_the_device_wor
         assert not clinic.problems
 
 
-def test_a_stranger_hides_a_moved_device_for_a_day_at_most(clinic):
+def test_an_outsider_hides_a_moved_device_for_a_day_at_most(clinic):
     clinic.call(THIRD, REPEATED)
     clinic.call(OLD)
     clinic.call(NEW, REPEATED)
@@ -159,7 +159,7 @@ def test_a_moved_entry_keeps_its_history_and_a_refusal_is_no_contact(clinic):
     assert clinic.activity(moved) == replace(before, last_contact_us=clinic.now_us)
 
 
-def test_strangers_displace_neither_a_served_nor_a_refused_device(clinic, monkeypatch):
+def test_outsiders_displace_neither_a_served_nor_a_refused_device(clinic, monkeypatch):
     assert MAX_KNOWN_CALLERS > MAX_RECENT_CALLERS
     monkeypatch.setattr(recent_callers, "MAX_KNOWN_CALLERS", 5)
     clinic.call(OLD)

@@ -162,9 +162,9 @@ def test_the_node_certificate_has_its_names_and_is_signed_by_the_authority(
     assert left.days in (NODE_DAYS, NODE_DAYS - 1)
     assert is_trusted(own, [authority])
     assert is_trusted(own, [own])
-    (stranger, _) = read_certificates(files.stranger.chain.read_bytes(), "s")
-    assert not is_trusted(own, [stranger])
-    assert not is_trusted(stranger, [authority])
+    (outsider, _) = read_certificates(files.outsider.chain.read_bytes(), "s")
+    assert not is_trusted(own, [outsider])
+    assert not is_trusted(outsider, [authority])
 
 
 def authority_of(files: TlsFiles) -> KeyAndCertificate:

@@ -208,7 +208,7 @@ async def test_cipher_suites_that_are_not_recommended_are_refused(files: TlsFile
     ("who", "error", "logged"),
     [
         (None, "certificate|cipher suite", "It presents no certificate."),
-        ("stranger", "does not trust our certificate", "Its certificate is not trusted: "),
+        ("outsider", "does not trust our certificate", "Its certificate is not trusted: "),
         ("expired", "our certificate has expired", "Its certificate has expired."),
     ],
 )
@@ -270,7 +270,7 @@ async def test_a_change_of_trust_takes_effect_without_a_restart(
             await logged("dicom_tls_in_force", logs)
             assert keeper.current is not None
             assert "S" not in keeper.current.trusted
-            shutil.copy(files.stranger.chain, trusted)
+            shutil.copy(files.outsider.chain, trusted)
             await logged("dicom_tls_in_force", logs)
             assert "S" in keeper.current.trusted
             trusted.write_bytes(b"-----BEGIN nothing")
@@ -455,7 +455,7 @@ async def test_the_error_says_why_an_ae_cannot_be_used_over_tls(files: TlsFiles)
         assert caught.value.mend
         return caught.value.what
 
-    assert "not trusted" in await error(machine(files.stranger), "PACS")
+    assert "not trusted" in await error(machine(files.outsider), "PACS")
     assert "has expired" in await error(machine(files.expired), "PACS")
     # For CT1 one certificate is trusted: no other is accepted, although its signer is trusted.
     assert "not trusted" in await error(machine(files.ward), "CT1")
@@ -472,7 +472,7 @@ async def test_the_error_says_why_an_ae_cannot_be_used_over_tls(files: TlsFiles)
     for version in (TLS_1_2, TLS_1_3):
         distrustful = machine(files.ward)
         distrustful.verify_mode = ssl.CERT_REQUIRED
-        distrustful.load_verify_locations(files.stranger.chain)
+        distrustful.load_verify_locations(files.outsider.chain)
         distrustful.maximum_version = version
         assert "does not trust our certificate" in await error(distrustful, "WARD")
 

@@ -32,7 +32,7 @@ class TlsFiles:
     """Signed by the node's authority, and trusted for the AE title CT1."""
     ward: KeyFiles
     """Signed by the node's authority."""
-    stranger: KeyFiles
+    outsider: KeyFiles
     """Signed by an authority that the node does not trust."""
     expired: KeyFiles
 
@@ -75,13 +75,13 @@ def make_tls_files(folder: Path) -> TlsFiles:
         write(home.dicom_tls, "node", make_certificate(authority, "Nord", [HOST, "pacs.example"]))
         ct1 = write(folder, "ct1", make_certificate(authority, "CT1", [HOST]))
         ward = write(folder, "ward", make_certificate(authority, "WARD", [HOST]))
-        stranger = write(folder, "stranger", make_certificate(make_authority("S"), "S", [HOST]))
+        outsider = write(folder, "outsider", make_certificate(make_authority("S"), "S", [HOST]))
         patch.setattr(certificates, "_now", lambda: dt.datetime.now(dt.UTC) - dt.timedelta(4000))
         expired = write(folder, "expired", make_certificate(make_authority("Past"), "Past", [HOST]))
     leaf = certificates.read_certificates(ct1.chain.read_bytes(), "ct1")[0]
     (trusted / "CT1.pem").write_bytes(certificates.as_pem([leaf]))
     (trusted / "OLD.pem").write_bytes(expired.chain.read_bytes())
-    return TlsFiles(home, ct1, ward, stranger, expired)
+    return TlsFiles(home, ct1, ward, outsider, expired)
 
 
 def credentials_of(home: Home) -> TlsCredentials:

@@ -128,7 +128,7 @@ def frame(payload: bytes) -> bytes:
 
 
 class HandshakeTarget(Target):
-    """A handshake with a member, or with a stranger who has an invite."""
+    """A handshake with a member, or with an outsider who has an invite."""
 
     def __init__(self, node: SampleNode, draw: Random) -> None:
         super().__init__(node, draw)
@@ -144,7 +144,7 @@ class HandshakeTarget(Target):
         claim = self.peer.claim(mesh.node.node, ephemeral.public)
         if joining:
             opening, psk = JOIN_OPENING + mesh.invite.public, mesh.invite.psk
-            static = mesh.stranger.link
+            static = mesh.outsider.link
             claim = join_claim(mesh, ephemeral.public)
         handshake = Handshake(
             initiator=True, static=static, ephemeral=ephemeral, psk=psk,
@@ -198,7 +198,7 @@ class Message1(HandshakeTarget):
 
 
 class Message2(HandshakeTarget):
-    """The answer to a connection that the node, or a stranger with an invite, has opened."""
+    """The answer to a connection that the node, or an outsider with an invite, has opened."""
 
     async def run(self) -> None:
         mesh, draw = self.mesh, self.draw
@@ -229,7 +229,7 @@ class Message2(HandshakeTarget):
 
         async def dial(stream: trio.abc.Stream) -> Link:
             if joining:
-                return await joiner_handshake(stream, mesh.invite, mesh.stranger, "1.0", ADDRESS)
+                return await joiner_handshake(stream, mesh.invite, mesh.outsider, "1.0", ADDRESS)
             return await member_handshake(
                 stream, self.authenticator, mesh.member.node, LinkPurpose.CONTROL, ADDRESS
             )
@@ -250,7 +250,7 @@ class Message3(HandshakeTarget):
             await stream.send_all(opening + record(handshake.write(claim)))
             handshake.read(await receive_message(stream))
             credentials = pack(
-                HandshakeCredentials((mesh.stranger if joining else mesh.member).chain)
+                HandshakeCredentials((mesh.outsider if joining else mesh.member).chain)
             )
             if change == "payload":
                 credentials = mutate_msgpack(credentials, draw)[:65_000]
@@ -384,7 +384,7 @@ class Joining(LinkTarget):
         mesh = self.mesh
         return admit_joiner(
             request, roster=mesh.roster(), identity=mesh.node, secret=SECRET,
-            joiner=mesh.stranger.node, invite=mesh.invite.public, at_s=NOW_S,
+            joiner=mesh.outsider.node, invite=mesh.invite.public, at_s=NOW_S,
         )  # fmt: skip
 
     async def run(self) -> None:
@@ -398,7 +398,7 @@ class Joining(LinkTarget):
 
         async def join(stream: trio.abc.Stream) -> None:
             link = self.link(stream, LinkPurpose.JOIN)
-            await request_to_join(link, mesh.invite, mesh.stranger, mesh.items.records[1])
+            await request_to_join(link, mesh.invite, mesh.outsider, mesh.items.records[1])
 
         if draw.random() < 0.5:
             self.input = frame(mutate_message(encode(self._request), draw))

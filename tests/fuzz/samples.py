@@ -230,7 +230,7 @@ class SampleMesh:
     """Added by the founder."""
     invited: Identity
     """Admitted with an invite."""
-    stranger: Identity
+    outsider: Identity
     """No member."""
     invite: Invite
     """An invite that is not used yet."""
@@ -251,8 +251,8 @@ class SampleMesh:
 def sample_mesh() -> SampleMesh:
     """Create the mesh; it is the same each time."""
     founder = FounderKey.create(fixed_bytes("founder", 32))
-    node, member, invited, stranger = (
-        Identity.create(fixed_bytes(name, 64)) for name in ("node", "member", "invited", "stranger")
+    node, member, invited, outsider = (
+        Identity.create(fixed_bytes(name, 64)) for name in ("node", "member", "invited", "outsider")
     )
     mesh, genesis = found(founder, "Sample mesh", fixed_bytes("mesh", 32))
     roster = Roster(mesh)
@@ -282,7 +282,7 @@ def sample_mesh() -> SampleMesh:
         roster.merge(records=[record])
     assert len(roster.members()) == 3
     return SampleMesh(
-        founder, mesh, roster.everything(), node, member, invited, stranger, unused
+        founder, mesh, roster.everything(), node, member, invited, outsider, unused
     )  # fmt: skip
 
 
@@ -481,16 +481,16 @@ def roster_entries(mesh: SampleMesh) -> list[bytes]:
 
 
 def join_request(mesh: SampleMesh) -> Knock:
-    """What `stranger` sends to become a member."""
-    statement = mesh.stranger.chain[0]
+    """What `outsider` sends to become a member."""
+    statement = mesh.outsider.chain[0]
     return Knock(
         pack(mesh.invite.granted), statement, mesh.invite.redeem(statement), mesh.items.records[1]
     )
 
 
 def join_claim(mesh: SampleMesh, ephemeral: bytes) -> bytes:
-    """What `stranger` says in handshake message 1, signed with the invite's key."""
-    tag = join_tag(mesh.invite.public, mesh.stranger.node)
+    """What `outsider` says in handshake message 1, signed with the invite's key."""
+    tag = join_tag(mesh.invite.public, mesh.outsider.node)
     proof = sign(mesh.invite.key, JOIN_CONTEXT, mesh.mesh, ephemeral + tag)
     return pack(JoinClaim(pack(mesh.invite.granted), tag, proof))
 

@@ -4,9 +4,10 @@ import pytest
 
 from meshpacs.archive.versions import reindexing
 from meshpacs.common.disk import BucketUnavailable
-from meshpacs.node import additions, archive_check
+from meshpacs.node import archive_check
+from meshpacs.node.incoming import arrival_gate
+from tests.node.incoming.test_arrival_gate import capture, owned, shown, two_clinics
 from tests.node.stored_files import changed, store
-from tests.node.test_additions import capture, owned, shown, two_clinics
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 
@@ -15,7 +16,7 @@ pytestmark = pytest.mark.expensive
 
 @pytest.mark.parametrize("event", ["nothing", "restart", "rebuild"])
 async def test_an_addition_gets_its_studys_issuer_once_s3_is_back(tmp_path, monkeypatch, event):
-    monkeypatch.setattr(additions, "SEEK_S", 0.1)
+    monkeypatch.setattr(arrival_gate, "SEEK_S", 0.1)
     monkeypatch.setattr(archive_check, "LATE_MARKS_S", 0.1)
     failures = []
 

@@ -245,7 +245,7 @@ async def test_the_other_routes_reach_the_node() -> None:
         ({"content-length": "many"}, 413),
     ],
 )
-async def test_requests_from_strangers_or_web_pages_and_too_large_ones_are_refused(
+async def test_requests_from_outsiders_or_web_pages_and_too_large_ones_are_refused(
     headers: dict[str, str], status: int
 ) -> None:
     node = FakeNodeService()

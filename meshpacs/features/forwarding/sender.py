@@ -274,7 +274,9 @@ class RuleSender(Component):
             and not await read(node.ownership.withdrawing, study.uid)
         )
         return (
-            "" if is_examination or await node.additions.orders.includes(due.record) else UNDECIDED
+            ""
+            if is_examination or await node.arrival_gate.orders.includes(due.record)
+            else UNDECIDED
         )
 
     async def _unfinished_until(self, study: Study, record: Record) -> Micros | None:

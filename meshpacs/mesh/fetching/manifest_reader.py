@@ -43,7 +43,7 @@ class VerifiedManifests(Frozen):
     """The manifests whose origins are members or former members."""
     held: tuple[InstanceEntry, ...]
     """The instances in the holder's archive."""
-    strangers: int = 0
+    unknown_origins: int = 0
     """Number of ignored manifests, whose origins are not in the roster."""
 
 

@@ -2,5 +2,5 @@
 
 `name_exchange.py` is the cryptography, and `hidden_queries.py` takes the patient out of a query.
 Neither does I/O. `introductions.py` and `hiding.py` are the asking side, for a clinic that has
-strangers. `answering.py` is the other side, which every node runs.
+non-partners. `answering.py` is the other side, which every node runs.
 """

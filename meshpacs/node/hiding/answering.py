@@ -98,7 +98,7 @@ class HiddenAnswers(Component):
     # ------------------------------------------------------------ the query
 
     async def count_lost(self, query: Query, asker: NodeId) -> int:
-        """The lost studies that may match a stranger's query, of patients whom it has named."""
+        """The lost studies that may match a non-partner's query, of patients whom it has named."""
         if not self._meaning.granted_days(query, asker):
             return 0
         lost = await self._lost.find(query, asker)
@@ -167,7 +167,7 @@ class HiddenAnswers(Component):
 
     def _pair(self, asker: NodeId) -> name_exchange.Pair:
         mesh = self._context.stored_identity.mesh
-        return name_exchange.pair_of(mesh, asker=asker, stranger=self._context.node)
+        return name_exchange.pair_of(mesh, asker=asker, non_partner=self._context.node)
 
     async def _grant(self, asker: NodeId, sought: SoughtPatient, patient: NamedPatient) -> None:
         """A counted message pays for one grant, or its free repetitions could open many."""

@@ -1,7 +1,7 @@
 """Takes all that identifies a patient out of a query, and puts it into an envelope (5.15). No I/O.
 
-Strangers answer the *outer* query, which finds more than the true one. The asker then matches the
-secret keys on their rows. Partners find the true query in the envelope.
+Non-partners answer the *outer* query, which finds more than the true one. The asker then matches
+the secret keys on their rows. Partners find the true query in the envelope.
 """
 
 import secrets
@@ -44,11 +44,11 @@ DESCRIBING_COLUMNS = ("description", "referrer")
 """The orders in which a position has the value of one of the `DESCRIBING_KEYS`."""
 
 NOBODY = ("00010102",)
-"""A birth date that nobody has, as the placeholder that a stranger replaces."""
+"""A birth date that nobody has, as the placeholder that a non-partner replaces."""
 
 
 def has_secrets(query: Query) -> bool:
-    """Whether any part of a query must be kept from strangers."""
+    """Whether any part of a query must be kept from non-partners."""
     return _is_about_patients(query) or _has_secret_position(query)
 
 
@@ -68,7 +68,7 @@ def _has_secret_position(query: Query) -> bool:
 
 
 def secret_part(query: Query) -> Query:
-    """A query with only the keys that strangers do not get."""
+    """A query with only the keys that non-partners do not get."""
     keys = (key for key in query.keys if key[0] not in OPEN_KEYS and not universal(key[1]))
     return Query(query.level, tuple(keys) if _is_about_patients(query) else (), rules=query.rules)
 
@@ -96,19 +96,19 @@ def can_match_rows(query: Query) -> bool:
 
 
 def row_matcher(query: Query) -> Predicate:
-    """Tell which of a stranger's rows match the true query. None can match a text."""
+    """Tell which of a non-partner's rows match the true query. None can match a text."""
     if query.text is not None or not can_match_rows(query):
         return lambda _record: False
     return Matcher(secret_part(query), query.rules).matches
 
 
 def named_patients(query: Query) -> tuple[NamedPatient, ...]:
-    """The patients whom strangers are asked about. A text query names nobody to them."""
+    """The patients whom non-partners are asked about. A text query names nobody to them."""
     return () if query.text is not None else tuple(dict.fromkeys(named_in(query)))
 
 
 def emergency_requests(request: Query) -> list[Query]:
-    """A request for emergency access as strangers get it: for each named patient, or by UID.
+    """A request for emergency access as non-partners get it: for each named patient, or by UID.
 
     One by UID loses its other keys, because any member can claim to have that study.
     """

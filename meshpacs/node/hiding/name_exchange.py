@@ -4,13 +4,13 @@ This is Diffie-Hellman private set intersection (Meadows 1986; Huberman, Frankli
 with the name as its payload. The sets consist of *tokens*: a birth date with two words of a name.
 P maps a token to a point of Curve25519, and products are X25519.
 
-    asker, with the scalar a                      stranger, with a fresh scalar b
+    asker, with the scalar a                      non-partner, with a fresh scalar b
     1. `seek`: group, a·P(t) for its tokens  -->
                                              <--  2. `offer`: Q = b·P(s) for its tokens of the group
     3. `lock`: the name in a box, and its
        key masked with a·Q for each Q        -->  4. `unlock`: b·a·P(t) unmasks the key if t = s
 
-Every hash includes the `pair`: the mesh, the asker and the stranger. Otherwise a member could
+Every hash includes the `pair`: the mesh, the asker and the non-partner. Otherwise a member could
 return an asker's messages to it, or pass them to a third member, and get the name without a guess.
 
 Whoever only reads the messages can test no guess. A member that takes part can test one patient for
@@ -74,9 +74,9 @@ _LENGTH_BYTES = 4
 Pair = NewType("Pair", bytes)
 
 
-def pair_of(mesh: MeshId, *, asker: NodeId, stranger: NodeId) -> Pair:
+def pair_of(mesh: MeshId, *, asker: NodeId, non_partner: NodeId) -> Pair:
     """The parties of an exchange. The other one's id must be the one that the link has proved."""
-    return Pair(mesh + asker + stranger)
+    return Pair(mesh + asker + non_partner)
 
 
 def group_of(patient: NamedPatient) -> int:
@@ -89,7 +89,7 @@ def can_be_offered(patient: NamedPatient) -> bool:
 
 
 def days_of(group: int) -> range:
-    """The birth days of a group for which a stranger offers tokens."""
+    """The birth days of a group for which a non-partner offers tokens."""
     first = UNKNOWN_DATE.toordinal() + 1
     return range(first + (group - first) % GROUPS, LAST_BIRTH_DAY + 1, GROUPS)
 
@@ -138,11 +138,11 @@ def _lock(pair: Pair, seeking: Seeking, offered: bytes, content: bytes) -> NameB
     return NameBox(b"".join(masked_keys), bytes(SecretBox(key).encrypt(content)))
 
 
-# ---------------------------------------------------------------- the stranger
+# ---------------------------------------------------------------- the non-partner
 
 
 class Offer(Frozen):
-    """What the stranger keeps from step 2 to step 4."""
+    """What the non-partner keeps from step 2 to step 4."""
 
     points: bytes
     """The message of step 2."""
@@ -240,7 +240,7 @@ def seek_emergency(secret: bytes, pair: Pair, request: Query, now_s: int) -> See
 def lock_emergency(
     pair: Pair, seeking: Seeking, offered: bytes, declaration: DeclareEmergency
 ) -> EmergencyBox:
-    """Step 3. The box has only a key, because the stranger tries it many times.
+    """Step 3. The box has only a key, because the non-partner tries it many times.
 
     Raises:
         PeerFault: the points are too many, or one is invalid.

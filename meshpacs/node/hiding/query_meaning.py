@@ -17,7 +17,7 @@ class QueryMeaning(Component):
     _grants: Grants
 
     def query_to_search(self, query: Query, asker: NodeId) -> Query:
-        """The true query for a partner. For a stranger, the outer one with its birth dates.
+        """The true query for a partner. For a non-partner, the outer one with its birth dates.
 
         Raises:
             QueryRefused: this node is listed as a partner, but cannot open the envelope.

@@ -21,7 +21,7 @@ from meshpacs.mesh.signed_notes import study_notes
 from meshpacs.mesh.signed_notes.note_table import NoteTable
 from meshpacs.node.core.home import Home
 from meshpacs.node.core.stored_identity import read_stored_identity
-from meshpacs.node.incoming.relabelled import RESTORER, Returned, withdrawn_prior
+from meshpacs.node.local_ids.relabelled import RESTORER, Relabelled, withdrawn_prior
 from meshpacs.node.ownership.attribution import is_derived, is_image
 
 
@@ -39,7 +39,7 @@ class OfflinePriors:
         self._has_left = stored.roster.state.has_left
         self._is_withdrawn = lru_cache(maxsize=256)(self._look_up_withdrawal)
 
-    def store(self, writer: InstanceWriter, returned: Returned) -> StoreResult | None:
+    def store(self, writer: InstanceWriter, relabelled: Relabelled) -> StoreResult | None:
         """Store a finished instance with its study's patient; None for a new acquisition.
 
         Raises:
@@ -49,25 +49,25 @@ class OfflinePriors:
         assert writer.written is not None, "it is finished"
         header = writer.written.header
         entry = writer.written.entry
-        if not returned.is_original and is_image(entry) and not is_derived(header.record):
+        if not relabelled.is_original and is_image(entry) and not is_derived(header.record):
             return None
         marks = self._archive.marks(header.study_uid, self._node)
         is_marked = header.series_uid in marks.added | marks.undecided
         is_here = bool(self._archive.entries_of(header.study_uid, [header.sop_uid]))
-        if is_here and is_marked and returned.is_original:
+        if is_here and is_marked and relabelled.is_original:
             return StoreResult(StoreOutcome.UNCHANGED, entry, header.study_uid)
         own_entries = () if is_marked else self._archive.own_entries(header.study_uid)
         is_own = any(own.series_uid == header.series_uid for own in own_entries)
-        is_new_prior = returned.is_original and not (is_own or is_here)
+        is_new_prior = relabelled.is_original and not (is_own or is_here)
         if is_new_prior and self._is_withdrawn(header.study_uid):
             raise withdrawn_prior()
         if not is_marked:
             if is_own or is_here:
-                with writer.rewritten(returned.undo) as undone:
+                with writer.rewritten(relabelled.undo) as undone:
                     return undone.finish() or (undone.store() if is_own else undone.store_as_copy())
             self._mark_undecided(header)
-        source = RESTORER if returned.is_original else ""
-        with writer.rewritten(returned.undo_with_issuer or returned.undo, source) as undone:
+        source = RESTORER if relabelled.is_original else ""
+        with writer.rewritten(relabelled.undo_with_issuer or relabelled.undo, source) as undone:
             return undone.commit()
 
     def _look_up_withdrawal(self, study_uid: str) -> bool:

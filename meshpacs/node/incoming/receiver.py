@@ -30,8 +30,8 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.stored_identity import read_identity
 from meshpacs.node.incoming.foreign_ids import ForeignIds
 from meshpacs.node.incoming.offline_priors import OfflinePriors
-from meshpacs.node.incoming.relabelled import relabelling_of
 from meshpacs.node.incoming.views import InstanceNotStored, InstanceStored, NotStoredReason
+from meshpacs.node.local_ids.relabelled import relabelling_of
 from meshpacs.transcoding.patient_issuer import issuer_to_add
 
 BUFFER_BYTES = 1024 * 1024
@@ -81,7 +81,7 @@ class InstanceReceiver:
         self._study_uid = study_uid
         self._admit = admit
         self._commit = commit
-        """For a C-STORE, this leads to `Additions.commit`; see `NodeService.receive_instance`."""
+        """For a C-STORE, this leads to `ArrivalGate.commit`; see `NodeService.receive_instance`."""
         self._buffer: memoryview | None = None
         self._filled = 0
         """Bytes in the buffer."""
@@ -320,9 +320,9 @@ class OfflineImport:
     ) -> StoreResult | None:
         """Store a relabelled prior, and leave other instances to the importer."""
         assert writer.written is not None, "it is finished"
-        if unchanged is None and (returned := relabelling_of(writer)):
+        if unchanged is None and (relabelled := relabelling_of(writer)):
             with self._priors_lock:
-                if result := self._priors().store(writer, returned):
+                if result := self._priors().store(writer, relabelled):
                     return result
         self._check_not_added(writer.written.header)
         return unchanged

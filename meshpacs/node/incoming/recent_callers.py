@@ -182,7 +182,7 @@ class RecentCallers:
 
 
 def _group(caller: RecentCaller) -> str:
-    """The callers that compete for room, so that strangers cannot displace a clinic's devices."""
+    """The callers that compete for room, so that outsiders cannot displace a clinic's devices."""
     if caller.served_us:
         return "served"
     return "listed" if caller.listed_as or caller.rejected == "address" else "unknown"

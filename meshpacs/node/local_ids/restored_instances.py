@@ -14,7 +14,7 @@ from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, stripped_text
 from meshpacs.mesh.fetching.manifest import MAX_OWNERS, AddedSeries, Owners, shares
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.incoming.relabelled import RESTORER
+from meshpacs.node.local_ids.relabelled import RESTORER
 from meshpacs.node.ownership.ownership import Ownership
 
 

@@ -65,7 +65,7 @@ class Unsought(StrEnum):
     QUESTION = "question"
     """The study came with a question, which does not name its patient. A user can ask."""
     PLACEHOLDER = "placeholder"
-    """The patient's name or birth date does not tell them from strangers."""
+    """The patient's name or birth date does not tell them from other people."""
 
 
 class NotAsked(Frozen):

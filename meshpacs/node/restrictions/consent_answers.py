@@ -37,7 +37,7 @@ class ConsentAnswers(Component):
         if self._exchange.store.table.notes.get(asked.note) is None:  # as after a snapshot
             raise Unavailable("This node still lacks its own note about opt-in.")
         withheld = await self._gate.withheld(LinkVisitor())
-        after = None if peer in context.strangers() else asked.after
+        after = None if peer in context.non_partners() else asked.after
 
         def is_ours(uid: str) -> bool:
             return any(map(self._ownership.is_ours, self._ownership.known_origins(uid)))

@@ -97,7 +97,7 @@ class Emergencies(Component):
     _granting: Granting
     _gate: Gate
     _finder: Finder
-    _ask_stranger: Callable[[Sequence[DeclareEmergency], Link], Awaitable[list[EmergencyAccess]]]
+    _ask_non_partner: Callable[[Sequence[DeclareEmergency], Link], Awaitable[list[EmergencyAccess]]]
     """Sends requests that only a member with their patient can read (PROTOCOL 5.15)."""
 
     def __post_init__(self) -> None:
@@ -140,11 +140,11 @@ class Emergencies(Component):
             await self._grant(self._context.node, query, user, reason)
         messages = [DeclareEmergency(query, reason, user) for query in requests]
         nodes = self._context.other_archives()
-        strangers = self._context.strangers()
+        non_partners = self._context.non_partners()
 
         async def ask(link: Link) -> list[EmergencyAccess]:
-            if link.peer in strangers:
-                return _checked(await self._ask_stranger(messages, link))
+            if link.peer in non_partners:
+                return _checked(await self._ask_non_partner(messages, link))
             return _checked([await request(link, one, EmergencyAccess) for one in messages])
 
         found = await ask_members(

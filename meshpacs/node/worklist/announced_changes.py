@@ -10,7 +10,7 @@ from meshpacs.common.structs import Component, Frozen
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.practice_file import KEPT_S, OLD_ID, PracticeFile, Source, name_for
 
-STRANGER_S = 3 * DAY_S
+UNSEEN_S = 3 * DAY_S
 """Seconds for which the new ID of a patient whom this clinic has never seen waits for images."""
 
 
@@ -86,7 +86,7 @@ class AnnouncedChanges(Component):
         return bool(await self._file.rows(select, patient_id, after_s))
 
     async def announce(self, new: Announcement, *, is_seen: bool) -> None:
-        kept_s = KEPT_S if is_seen else STRANGER_S
+        kept_s = KEPT_S if is_seen else UNSEEN_S
         row = new.name, new.received_s + kept_s, msgspec.json.encode(new)
         insert = "REPLACE INTO announcements VALUES (?, ?, ?, ?, ?)"
         await self._file.execute(insert, *row, new.old.number, new.new.number)

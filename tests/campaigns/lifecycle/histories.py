@@ -148,11 +148,11 @@ def steps_about_keys(seed: int, count: int, only: Collection[str], world: World)
 
 
 def _begin_hiding(world: World) -> Iterator[Step]:
-    """Each running clinic that has no strangers makes the next one its only holder."""
+    """Each running clinic that has no non-partners makes the next one its only holder."""
     names = list(world.members)
     for name, holder in zip(names, (*names[1:], names[0]), strict=True):
         service = world.members[name].service
-        if service is not None and not service.context.strangers():
+        if service is not None and not service.context.non_partners():
             yield Step("hide_patients", (name, holder))
 
 

@@ -37,7 +37,7 @@ async def separate_practices(world: World) -> None:
 
 @step(1, subject="hiding")
 async def hide_patients(world: World, owner: Clinic, other: str) -> None:
-    """Nobody may browse, and one clinic holds the copies. So all others are strangers."""
+    """Nobody may browse, and one clinic holds the copies. So all others are non-partners."""
     await allow_only(world, owner, other)
     await limit_browsing(world, owner, owner.name)
 

@@ -36,8 +36,8 @@ from tests.features.forwarding.receivers import storage_scp, webhook
 from tests.features.practice_software.hl7.conftest import Clinic as Hl7Clinic
 from tests.features.practice_software.hl7.messages import message
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.node.incoming.test_arrival_gate import LETTER, capture, erase
 from tests.node.stored_files import changed, store, store_batch
-from tests.node.test_additions import LETTER, capture, erase
 from tests.node.whole_nodes import LocalMesh, LocalNode, local_mesh
 from tests.operation.backup.backed_up_nodes import back_up_plain
 from tests.waiting import until

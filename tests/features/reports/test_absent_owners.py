@@ -94,11 +94,11 @@ async def test_an_absent_clinic_that_is_no_owner_gives_no_warning(clinics, tmp_p
 
 async def test_an_owner_that_has_stopped_with_complete_copies_gives_no_warning(mesh, tmp_path):
     north, east, south = await three_clinics(mesh)
-    stranger = await mesh.member("West", north)
+    bystander = await mesh.member("West", north)
     await south.take_in(mesh.folder / "in", {"1": image(1)})
     signed = await sign(south, "Benign.")
     await stop_cleanly(south, north, east)
-    await stranger.stop()
+    await bystander.stop()
     found = await north.service.reports.of_study("1.1")
     assert (found.reports, found.unheard) == ([signed], ())
     assert await listed(await browser(north.service, tmp_path / "web")) == {"1.1": "reported"}

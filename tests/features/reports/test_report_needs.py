@@ -71,13 +71,13 @@ async def test_an_imported_study_waits_with_an_order_a_question_or_a_draft(two, 
     async def orders():
         return [OrderedStudy("", "A", patient_in({PATIENT_ID: ("4711",)}))]
 
-    nord.service.additions.orders.in_worklist_folder = orders
+    nord.service.arrival_gate.orders.in_worklist_folder = orders
     nord.service.reports.needs.asked_about = lambda: ["1.3"]
     await nord.service.reports.save_draft(DraftView("d", "1.4", "eva", "Begun"))
     assert (await listed(person))["1.4"] == "draft"
     address = (await person.post("/studies", {"report": "unread"})).headers["location"]
     assert b"1 study has a draft" in (await person.get(address)).body
-    nord.service.additions.orders.in_worklist_folder = None
+    nord.service.arrival_gate.orders.in_worklist_folder = None
     assert await unread(person) == {"1.1", "1.2", "1.3"}
 
 
@@ -167,5 +167,5 @@ async def test_a_study_is_not_ours_for_an_addition(two, tmp_path):
 async def test_the_list_loads_while_the_worklist_folder_hangs(two, tmp_path, monkeypatch):
     monkeypatch.setattr("meshpacs.features.reports.needs.CATCH_UP_S", 0)
     await imported(two[0], tmp_path / "a", old("1.2"))
-    two[0].service.additions.orders.in_worklist_folder = trio.sleep_forever
+    two[0].service.arrival_gate.orders.in_worklist_folder = trio.sleep_forever
     assert await unread(await browser(two[0].service, tmp_path / "web")) == {"1.1"}

@@ -238,14 +238,14 @@ def test_manifests_of_former_members_are_used(mesh: Mesh, member: Member) -> Non
     assert bert.node not in anna.roster.members()
     checked = anna.store.check(STUDY, known, anna.node)
     assert checked.held == (entry(1),)
-    assert checked.strangers == 0
+    assert checked.unknown_origins == 0
 
 
 def test_manifests_of_unknown_nodes_are_ignored(member: Member) -> None:
     anna = member("anna")
     emil = Node("emil", mesh_of("bert", "carl"), entry(1))
     checked = anna.store.check(STUDY, emil.known(), anna.node)
-    assert (checked.manifests, checked.strangers) == ((), 1)
+    assert (checked.manifests, checked.unknown_origins) == ((), 1)
     assert anna.store.keep(STUDY, [emil.known().signed]) == ()
     assert anna.archive.kept == {}
 

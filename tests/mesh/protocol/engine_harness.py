@@ -37,7 +37,7 @@ def node(name: str) -> NodeId:
     return NodeId(hashlib.sha256(name.encode()).digest())
 
 
-ME, ANNA, BERT, CARL, DORA, STRANGER = map(node, ("me", "anna", "bert", "carl", "dora", "x"))
+ME, ANNA, BERT, CARL, DORA, OUTSIDER = map(node, ("me", "anna", "bert", "carl", "dora", "x"))
 EVERYBODY = {n: Member(n, "member", Role.MEMBER) for n in (ME, ANNA, BERT, CARL, DORA)}
 
 CT = Query(Level.STUDY, ((0x00080060, ("CT",)),))

@@ -21,8 +21,8 @@ from tests.mesh.protocol.engine_harness import (
     EVERYBODY,
     ME,
     NOW,
+    OUTSIDER,
     ROW,
-    STRANGER,
     Harness,
     id_of,
     only,
@@ -383,7 +383,7 @@ def test_a_node_lists_itself_as_unreached_if_its_search_takes_too_long() -> None
 def test_messages_with_unknown_tokens_are_ignored() -> None:
     harness = Harness((ANNA,))
     assert harness.engine.receive(ANNA, Got(4), NOW) == []
-    assert harness.engine.receive(STRANGER, Got(4), NOW) == []
+    assert harness.engine.receive(OUTSIDER, Got(4), NOW) == []
     assert harness.engine.receive(ANNA, Closed(4), NOW) == []
     asked = harness.engine.receive(ANNA, harness.ask(DORA, 1), NOW)
     assert only(Got, sent(asked, ANNA))

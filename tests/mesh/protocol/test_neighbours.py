@@ -37,7 +37,7 @@ from tests.mesh.protocol.engine_harness import (
     ME,
     MESH,
     NOW,
-    STRANGER,
+    OUTSIDER,
     Harness,
     node,
     only,
@@ -72,7 +72,7 @@ def test_a_frozen_overlay_dials_nobody() -> None:
 
 
 def test_a_frozen_overlay_with_given_neighbours_dials_these_and_refuses_others() -> None:
-    settings = replace(LIVE, frozen_overlay=True, frozen_neighbours=(BERT, ANNA, STRANGER))
+    settings = replace(LIVE, frozen_overlay=True, frozen_neighbours=(BERT, ANNA, OUTSIDER))
     harness = Harness(settings=settings)
     assert dialled(harness.engine.start(NOW)) == [BERT, ANNA]
     assert not [e for e in harness.engine.linked(ANNA, NOW, outbound=True) if type(e) is Disconnect]
@@ -269,7 +269,7 @@ def test_a_member_that_only_a_recall_has_reached_is_dialled() -> None:
 
 
 def test_a_link_of_a_node_that_is_not_a_member_is_closed() -> None:
-    assert only(Disconnect, Harness().engine.linked(STRANGER, NOW, outbound=False)).everything
+    assert only(Disconnect, Harness().engine.linked(OUTSIDER, NOW, outbound=False)).everything
 
 
 def test_the_links_of_a_former_member_are_closed() -> None:
@@ -285,9 +285,9 @@ def test_the_links_of_a_former_member_are_closed() -> None:
 def test_a_changed_roster_takes_effect_at_once() -> None:
     harness = Harness((ANNA, BERT), settings=LIVE)
     harness.engine.start(NOW)
-    new = Member(STRANGER, "new", Role.MEMBER)
-    changed = {**EVERYBODY, STRANGER: new, BERT: Member(BERT, "b", Role.OBSERVER)}
-    assert dialled(harness.engine.members_changed(changed, HEAD, NOW)) == [STRANGER]
+    new = Member(OUTSIDER, "new", Role.MEMBER)
+    changed = {**EVERYBODY, OUTSIDER: new, BERT: Member(BERT, "b", Role.OBSERVER)}
+    assert dialled(harness.engine.members_changed(changed, HEAD, NOW)) == [OUTSIDER]
     assert sent(harness.engine.receive(ANNA, harness.ask(DORA, 1), NOW), BERT) == []
 
 

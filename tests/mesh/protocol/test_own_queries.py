@@ -31,8 +31,8 @@ from tests.mesh.protocol.engine_harness import (
     LARGE_ROW,
     ME,
     NOW,
+    OUTSIDER,
     ROW,
-    STRANGER,
     Harness,
     final,
     node,
@@ -658,7 +658,7 @@ def test_an_own_query_that_returns_is_a_repeat() -> None:
 def test_an_answer_of_a_node_that_is_not_a_member_is_reported() -> None:
     asked = Asked(Harness((ANNA, BERT)))
     ask = asked.copies[ANNA]
-    (part,) = asked.harness.answer(STRANGER, ask)
+    (part,) = asked.harness.answer(OUTSIDER, ask)
     effects = asked.engine.receive(ANNA, Part(ask.token, part), NOW)
     assert only(ReportFault, effects)
 

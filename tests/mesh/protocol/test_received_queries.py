@@ -40,8 +40,8 @@ from tests.mesh.protocol.engine_harness import (
     LARGE_ROW,
     ME,
     NOW,
+    OUTSIDER,
     ROW,
-    STRANGER,
     Harness,
     id_of,
     only,
@@ -53,7 +53,7 @@ NOW_S = 1_800_000_000
 
 def test_a_query_of_an_unknown_node_is_closed_without_an_answer() -> None:
     harness = Harness((ANNA, BERT))
-    assert harness.engine.receive(ANNA, harness.ask(STRANGER, 1), NOW) == [
+    assert harness.engine.receive(ANNA, harness.ask(OUTSIDER, 1), NOW) == [
         Send(ANNA, Got(1)),
         Send(ANNA, Closed(1, (ME,))),
     ]

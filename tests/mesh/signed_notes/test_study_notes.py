@@ -113,7 +113,7 @@ def test_a_note_can_be_read_by_everybody_who_knows_its_signer():
     assert read(note(b"X" * 32, Act.ERASE).packed) is None
 
 
-def test_a_note_has_no_uid_and_strangers_cannot_test_for_one():
+def test_a_note_has_no_uid_and_outsiders_cannot_test_for_one():
     assert b"1.2.3" not in ERASE.packed
     assert study_digest(notes_key(b"other", MESH), "1.2.3") != STUDY
 

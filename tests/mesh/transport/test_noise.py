@@ -198,9 +198,9 @@ def test_a_changed_bit_in_any_handshake_message_is_detected(turn: int) -> None:
 def test_a_first_message_with_another_psk_or_prologue_is_refused(
     psk: bytes, prologue: bytes
 ) -> None:
-    stranger = side(initiator=True, psk=psk, prologue=prologue)
+    outsider = side(initiator=True, psk=psk, prologue=prologue)
     with pytest.raises(Forged):
-        side(initiator=False).read(stranger.write())
+        side(initiator=False).read(outsider.write())
 
 
 def test_a_third_message_of_another_handshake_is_refused() -> None:

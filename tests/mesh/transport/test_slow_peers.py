@@ -45,7 +45,7 @@ async def send_slowly(stream: trio.SocketStream, data: bytes) -> None:
     ],
     ids=["nothing", "length", "message 1", "its end", "invite", "joiner's message 1"],
 )
-async def test_a_slow_stranger_is_disconnected_at_the_deadline(
+async def test_a_slow_outsider_is_disconnected_at_the_deadline(
     first: bytes, then: bytes, autojump_clock: trio.testing.MockClock
 ) -> None:
     autojump_clock.autojump_threshold = SOCKETS_S

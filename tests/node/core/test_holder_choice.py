@@ -72,7 +72,7 @@ async def test_no_copy_is_made_until_the_one_problem_is_fixed(tmp_path, written)
 
 
 @pytest.mark.parametrize(
-    ("settings", "strangers"),
+    ("settings", "non_partners"),
     [
         ({}, []),
         ({"copies.members": ("Sued",)}, []),
@@ -83,10 +83,10 @@ async def test_no_copy_is_made_until_the_one_problem_is_fixed(tmp_path, written)
         ({"readers.browse": (), "copies.members": ("Sued",), "copies.least": 1}, ["Sued", "West"]),
     ],
 )
-async def test_strangers_follow_from_the_lists(tmp_path, settings, strangers):
+async def test_non_partners_follow_from_the_lists(tmp_path, settings, non_partners):
     async with local_mesh(tmp_path, simulated=True) as mesh:
         nord = await mesh.founder()
         for name in ("Sued", "West"):
             await mesh.member(name, nord)
         await nord.service.change_settings({"copies.least": 2} | settings)
-        assert sorted(map(nord.context.name_of, nord.context.strangers())) == strangers
+        assert sorted(map(nord.context.name_of, nord.context.non_partners())) == non_partners

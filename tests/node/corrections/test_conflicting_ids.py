@@ -6,8 +6,8 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.attributes import PATIENT_ID
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.erasure.erasing_nodes import held
+from tests.node.incoming.test_arrival_gate import IMAGES, shown, two_clinics
 from tests.node.stored_files import changed, store
-from tests.node.test_additions import IMAGES, shown, two_clinics
 from tests.node.whole_nodes import local_mesh
 from tests.web.page.sample_patients import browser
 

@@ -72,7 +72,7 @@ async def waits_of_a_visit(node, person, number):
     return waits
 
 
-@pytest.mark.parametrize("frozen_name", ["South", "East"], ids=["stranger", "holder"])
+@pytest.mark.parametrize("frozen_name", ["South", "East"], ids=["non-partner", "holder"])
 async def test_a_member_that_stays_frozen_adds_no_further_wait(tmp_path, monkeypatch, frozen_name):
     monkeypatch.setattr("meshpacs.dicom.server.account_of", lambda _: Account.OTHER)
     async with local_mesh(tmp_path, simulated=True) as mesh:

@@ -70,7 +70,7 @@ def test_no_row_matches_a_text_or_a_secret_key_below_the_level():
 
 
 def test_only_a_partner_opens_the_envelope_and_only_for_its_origin():
-    partner, stranger = PrivateKey(b"p" * 32), PrivateKey(b"s" * 32)
+    partner, non_partner = PrivateKey(b"p" * 32), PrivateKey(b"s" * 32)
     true_query = query(f"PatientName={SECRET}")
     content = hidden.envelope_content(ORIGIN, true_query)
     envelope = hidden.seal(content, [bytes(partner.public_key)])
@@ -81,7 +81,7 @@ def test_only_a_partner_opens_the_envelope_and_only_for_its_origin():
 
     assert len(content) == 256
     assert opened(partner) == true_query
-    assert opened(stranger) is opened(partner, b"w" * 32) is opened(partner, position=1) is None
+    assert opened(non_partner) is opened(partner, b"w" * 32) is opened(partner, position=1) is None
 
 
 def test_a_query_with_the_most_long_names_fits():

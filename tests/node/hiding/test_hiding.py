@@ -1,4 +1,4 @@
-"""North hides its patients. South has them and is a stranger, and East is North's partner."""
+"""North hides its patients. South has them and is a non-partner, and East is North's partner."""
 
 import pytest
 import trio
@@ -53,7 +53,7 @@ async def clinics(tmp_path, request):
 
 @pytest.fixture
 def exchanges(monkeypatch):
-    """The number of patients in each exchange that a stranger has answered."""
+    """The number of patients in each exchange that a non-partner has answered."""
     counts = []
     exchange = HiddenAnswers._exchange
 
@@ -69,8 +69,8 @@ def status(result, node):
     return next(one.status for one in result.report.members if one.node == node.context.node)
 
 
-def is_granted(stranger, asker, patient=HER):
-    return stranger.service.access.grants.has(asker.context.node, Subject.of(patient))
+def is_granted(non_partner, asker, patient=HER):
+    return non_partner.service.access.grants.has(asker.context.node, Subject.of(patient))
 
 
 async def test_a_named_patient_is_found_completely_and_only_her_clinic_gets_a_grant(clinics):
@@ -106,7 +106,7 @@ async def test_a_query_that_names_nobody_finds_the_patients_named_before(clinics
     assert exchanges == [1]
 
 
-async def test_a_stranger_that_lets_us_browse_answers_only_for_names(clinics):
+async def test_a_non_partner_that_lets_us_browse_answers_only_for_names(clinics):
     north, south, east = clinics
     await south.service.change_settings({"readers.browse": ("*",)})
     await settle(north, south, east)
@@ -130,7 +130,7 @@ async def test_a_secret_key_below_the_level_is_reported(clinics):
     assert (uids(found), status(found, south)) == ([], Status.UNSUPPORTED)
 
 
-async def test_an_outdated_stranger_is_unsupported(clinics, monkeypatch):
+async def test_an_outdated_non_partner_is_unsupported(clinics, monkeypatch):
     north, south, _ = clinics
     monkeypatch.setattr(members.Member, "outdated", property(lambda member: member.name == "South"))
     found = await search(north, *ANNA)
@@ -145,7 +145,7 @@ async def test_a_truncated_answer_stays_so_although_no_row_matches(clinics):
     assert (uids(found), found.truncated) == ([], True)
 
 
-async def test_the_further_pages_of_a_stranger_are_hidden_too(clinics, monkeypatch):
+async def test_the_further_pages_of_a_non_partner_are_hidden_too(clinics, monkeypatch):
     north, south, _ = clinics
     await receive(south, image("1.5", ANNA, "Muster-9"), image("1.6", ANNA, "Muster-9"))
     asked = []
@@ -245,13 +245,13 @@ async def test_misses_count_once_hits_not_again_and_typed_names_keep_a_fifth(cli
     assert await failures(others[5]) == [Status.REFUSED]
 
 
-async def exchange_by_hand(asker, stranger, patient=HER):
-    """The number of points that a stranger offers, and its last answer."""
+async def exchange_by_hand(asker, non_partner, patient=HER):
+    """The number of points that a non-partner offers, and its last answer."""
     context = asker.context
-    ids = {"asker": context.node, "stranger": stranger.context.node}
+    ids = {"asker": context.node, "non-partner": non_partner.context.node}
     pair = name_exchange.pair_of(context.stored_identity.mesh, **ids)
     seeking = name_exchange.seek(bytes(32), pair, patient, 0)
-    async with context.connections.requests(stranger.context.node) as link:
+    async with context.connections.requests(non_partner.context.node) as link:
         (points,) = (await request(link, SeekPatients((seeking.sought,)), OfferedPoints)).points
         box = name_exchange.lock(pair, seeking, points, patient)
         return len(points), await request(link, NameBoxes((box,)), Noted)
@@ -280,7 +280,7 @@ async def test_repeated_exchanges_of_one_member_are_slowed_down(clinics, monkeyp
     await exchange_by_hand(east, south)
 
 
-async def test_a_stranger_counts_its_lost_studies_only_of_named_patients(clinics):
+async def test_a_non_partner_counts_its_lost_studies_only_of_named_patients(clinics):
     north, south, _ = clinics
     for path in south.home.folder.rglob("*"):
         if path.is_file() and path.stat().st_size < 9999 and b"Muster^Anna" in path.read_bytes():
@@ -299,7 +299,9 @@ async def test_a_stranger_counts_its_lost_studies_only_of_named_patients(clinics
 
 
 @pytest.mark.parametrize("limit", [1, 2000])
-async def test_own_studies_are_found_at_a_stranger_without_their_patient(clinics, exchanges, limit):
+async def test_own_studies_are_found_at_a_non_partner_without_their_patient(
+    clinics, exchanges, limit
+):
     north, south, _ = clinics
     await receive(north, image("1.7", TWIN, "N-1"), image("1.8", TWIN, "N-2"))
     await search(south, *TWIN)
@@ -327,13 +329,13 @@ async def test_a_member_becomes_no_partner_by_opening_its_archive(clinics):
     north, south, east = clinics
     await south.service.change_settings({"readers.browse": ("North",)})
     await settle(north, south, east)
-    assert north.context.strangers() == {south.context.node}
+    assert north.context.non_partners() == {south.context.node}
 
 
-async def test_a_blocked_holder_is_a_stranger(clinics):
+async def test_a_blocked_holder_is_a_non_partner(clinics):
     north, south, east = clinics
     await north.service.change_settings({"readers.blocked": ("East",)})
-    assert north.context.strangers() == {south.context.node, east.context.node}
+    assert north.context.non_partners() == {south.context.node, east.context.node}
 
 
 async def test_a_member_that_appears_during_the_exchange_is_no_partner(clinics, monkeypatch):
@@ -387,7 +389,7 @@ async def test_one_counted_message_opens_one_patient(clinics, monkeypatch):
     assert (is_granted(south, north), is_granted(south, north, ida)) == (True, False)
 
 
-async def test_a_stranger_that_missed_a_short_wait_is_awaited_by_a_longer_one(clinics):
+async def test_a_non_partner_that_missed_a_short_wait_is_awaited_by_a_longer_one(clinics):
     north, south, _ = clinics
     introduce = north.service.hiding.introductions.introduce
     node = south.context.node
@@ -396,7 +398,7 @@ async def test_a_stranger_that_missed_a_short_wait_is_awaited_by_a_longer_one(cl
 
 
 @in_simulated_time
-async def test_a_late_stranger_is_awaited_again_after_its_restart(clinics, monkeypatch):
+async def test_a_late_non_partner_is_awaited_again_after_its_restart(clinics, monkeypatch):
     north, south, _ = clinics
     introduce = north.service.hiding.introductions.introduce
     node = south.context.node

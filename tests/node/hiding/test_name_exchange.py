@@ -15,18 +15,18 @@ from meshpacs.query.naming import birth_day
 from meshpacs.query.query import NamedPatient, Query
 
 MESH, NORTH, SOUTH, WEST, SECRET = (bytes([number]) * 32 for number in range(1, 6))
-TO_SOUTH = pair_of(MESH, asker=NORTH, stranger=SOUTH)
-TO_WEST = pair_of(MESH, asker=NORTH, stranger=WEST)
+TO_SOUTH = pair_of(MESH, asker=NORTH, non_partner=SOUTH)
+TO_WEST = pair_of(MESH, asker=NORTH, non_partner=WEST)
 EVA = NamedPatient("Muster^Eva Maria", "19700102")
 INA = NamedPatient("Beispiel^Ina", "19550505")
 HAS_EVA = stored_tokens("Muster^Eva", birth_day(EVA.birth_date))
 
 
-def run(at_asker, at_stranger, tokens, boxed=EVA):
+def run(at_asker, at_non_partner, tokens, boxed=EVA):
     seeking = seek(SECRET, at_asker, EVA, 0)
-    offered = offer(at_stranger, seeking.sought, tokens)
+    offered = offer(at_non_partner, seeking.sought, tokens)
     box = lock(at_asker, seeking, offered.points, boxed)
-    return unlock(at_stranger, offered, box)
+    return unlock(at_non_partner, offered, box)
 
 
 def test_a_member_with_the_patient_gets_her_name():
@@ -39,11 +39,11 @@ def test_a_member_with_other_patients_of_her_birth_date_does_not(name):
 
 
 def test_an_exchange_that_is_returned_to_its_asker_opens_nothing():
-    assert run(TO_WEST, pair_of(MESH, asker=WEST, stranger=NORTH), HAS_EVA) is None
+    assert run(TO_WEST, pair_of(MESH, asker=WEST, non_partner=NORTH), HAS_EVA) is None
 
 
 def test_an_exchange_that_is_passed_to_a_third_member_opens_nothing():
-    assert run(TO_WEST, pair_of(MESH, asker=WEST, stranger=SOUTH), HAS_EVA) is None
+    assert run(TO_WEST, pair_of(MESH, asker=WEST, non_partner=SOUTH), HAS_EVA) is None
 
 
 @pytest.mark.parametrize("boxed", [INA, EVA._replace(birth_date="19700103")])
@@ -51,7 +51,7 @@ def test_a_box_with_another_patient_opens_nothing(boxed):
     assert run(TO_SOUTH, TO_SOUTH, HAS_EVA, boxed) is None
 
 
-def test_a_message_is_equal_only_for_one_patient_stranger_and_period():
+def test_a_message_is_equal_only_for_one_patient_non_partner_and_period():
     def points(pair=TO_SOUTH, patient=EVA, now_s=0):
         return set(exchange.sought_points(seek(SECRET, pair, patient, now_s).sought))
 
@@ -96,7 +96,7 @@ def test_invalid_points_of_the_asker_are_a_fault(sought):
 
 
 @pytest.mark.parametrize("points", [bytes(512), b"\x09" * 32, b"\x09" * 32 * 1040], ids=len)
-def test_invalid_points_of_the_stranger_are_a_fault(points):
+def test_invalid_points_of_the_non_partner_are_a_fault(points):
     with pytest.raises(PeerFault):
         lock(TO_SOUTH, seek(SECRET, TO_SOUTH, EVA, 0), points, EVA)
 
@@ -141,7 +141,7 @@ def request_about(patient):
 
 
 def run_emergency(tokens, sought=EVA, boxed=EVA):
-    """The reason that the stranger reads, if any."""
+    """The reason that the non-partner reads, if any."""
     seeking = exchange.seek_emergency(SECRET, TO_SOUTH, request_about(sought), 0)
     offered = offer(TO_SOUTH, seeking.sought, tokens)
     declaration = DeclareEmergency(request_about(boxed), "overdose", "dora")

@@ -216,7 +216,7 @@ async def test_the_confirmed_ids_of_a_restricted_patient_are_not_asked_for(clini
     assert len(await clinics.find("PatientID=7")) == 1
 
 
-async def test_a_returned_image_and_a_capture_belong_to_the_owner(clinics):
+async def test_a_relabelled_image_and_a_capture_belong_to_the_owner(clinics):
     (sent,) = await clinics.get("PatientID=7", f"StudyInstanceUID={PRIOR}")
     outcomes = [await clinics.store(each) for each in (sent, *[image(PRIOR, 5, **CAPTURE)] * 2)]
     assert outcomes == ["unchanged", "stored", "unchanged"]

@@ -160,7 +160,7 @@ async def test_a_rejection_names_the_workstations_that_have_the_prior(clinics, t
     await assert_no_match(clinics)
 
 
-async def test_returned_instances_are_the_owners_and_no_clinic_is_asked(clinics):
+async def test_relabelled_instances_are_the_owners_and_no_clinic_is_asked(clinics):
     (sent,) = await clinics.get("PatientID=7", f"StudyInstanceUID={PRIOR}")
     patients = clinics.nord.service.patients
     search = patients.search

@@ -53,10 +53,10 @@ async def test_only_a_member_gets_the_roster_and_only_from_another_one(tmp_path)
     async with local_mesh(tmp_path, simulated=True) as mesh:
         north = await mesh.founder("North")
         south = await mesh.member("South", north)
-        stranger = await mesh.founder("Stranger")
+        outsider = await mesh.founder("Outsider")
         invite = await north.invite()
         with pytest.raises(LocalFault, match="another mesh"):
-            await update_running_node(stranger.context, invite)
+            await update_running_node(outsider.context, invite)
         with pytest.raises(Unavailable, match="this node itself"):
             await update_running_node(south.context, leading_to(invite, south))
         await south.stop()

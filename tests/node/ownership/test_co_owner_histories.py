@@ -7,6 +7,7 @@ from meshpacs.node.decisions.identity_notes import ConfirmedChange
 from meshpacs.node.patients.views import StudyPatient
 from tests.mesh.fetching.fetch_nodes import STUDY
 from tests.node.erasure.erasing_nodes import pass_a_week
+from tests.node.incoming.test_arrival_gate import shown
 from tests.node.ownership.test_co_owners import (
     ANNA,
     IMAGES,
@@ -17,7 +18,6 @@ from tests.node.ownership.test_co_owners import (
     two_owners,
 )
 from tests.node.stored_files import store
-from tests.node.test_additions import shown
 from tests.node.whole_nodes import local_mesh
 
 pytestmark = pytest.mark.expensive

@@ -25,6 +25,7 @@ from meshpacs.query.query import Query
 from tests.dicom.running_server import FakeAeRegistry
 from tests.dicom.scp.retrieving_client import connected, get
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
+from tests.node.incoming.test_arrival_gate import shown
 from tests.node.ownership.test_co_owners import (
     ANNA,
     BORN,
@@ -41,7 +42,6 @@ from tests.node.ownership.test_co_owners import (
     version,
 )
 from tests.node.stored_files import changed, store
-from tests.node.test_additions import shown
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.node.core.context import NodeContext
-from tests.node.readers.practices import practices, strangers_in_spite_of_open_lists
+from tests.node.readers.practices import non_partners_in_spite_of_open_lists, practices
 
 
 def pytest_generate_tests(metafunc):
@@ -18,7 +18,7 @@ def pytest_generate_tests(metafunc):
 def hides(request, monkeypatch):
     """Whether the three practices hide their patients from each other."""
     if request.param:
-        monkeypatch.setattr(NodeContext, "strangers", strangers_in_spite_of_open_lists)
+        monkeypatch.setattr(NodeContext, "non_partners", non_partners_in_spite_of_open_lists)
     return request.param
 
 

@@ -60,16 +60,16 @@ class Practices:
         await until(lambda: len({each.context.roster.record(owner) for each in self.running}) == 1)
 
     async def hide_patients(self):
-        """All are strangers to each other, except that West has chosen Nord as its holder."""
+        """All are non-partners to each other, except that West has chosen Nord as its holder."""
         for node in (self.nord, self.sued):
             await self.block_nobody(node)
 
     async def block_nobody(self, node):
-        """Block a non-member, because a real clinic with strangers always limits its readers."""
+        """Block a non-member, because a real clinic with non-partners always limits its readers."""
         await self.change(node, blocked=("0" * 64,))
 
     def let_exchanges_age(self):
-        """Let the minute pass for which a clinic does not ask a stranger about a patient again."""
+        """Let the minute pass in which a clinic asks no non-partner about a patient again."""
         for node in self.running:
             ended_s = node.service.hiding.introductions._ended_s
             for key, cached in list(ended_s._values.items()):
@@ -82,8 +82,8 @@ class Practices:
             grants._now_s = lambda before=grants._now_s: before() + days * 86400
 
 
-def strangers_in_spite_of_open_lists(context):
-    """`NodeContext.strangers`, except that `"*"` makes nobody a partner.
+def non_partners_in_spite_of_open_lists(context):
+    """`NodeContext.non_partners`, except that `"*"` makes nobody a partner.
 
     Most tests let all browse at Nord and Sued, which then hide nothing. Closing these lists would
     change who may read what, so that the results with and without hiding could not be compared.

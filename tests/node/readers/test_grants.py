@@ -143,7 +143,7 @@ async def test_a_restart_does_not_reset_the_daily_limit(three, hides):
         await search(three.sued, *patient)
     await restart_holder(three)
     assert status_of(three.nord, await search(three.sued, *OTTO)) is Status.REFUSED
-    # A stranger forgets at a restart which hidden names it has counted. Its grant still gives rows.
+    # A non-partner forgets at a restart which hidden names it counted. Its grant still gives rows.
     again = await search(three.sued, *ANNA)
     assert again.complete != hides
     assert three.nord.context.node in again.matches[0].holders
@@ -170,14 +170,14 @@ async def test_a_grant_leaves_the_disk_after_its_last_study(three):
     assert not has_trace(west, subject(ANNA))
 
 
-async def test_an_update_moves_strangers_into_memory_without_a_trace_and_counts_them(three):
+async def test_an_update_moves_unknown_into_memory_without_a_trace_and_counts_them(three):
     nord, sued = three.nord, three.sued.context
-    strangers = [subject(IDA), *(subject((f"=Gast{n}^Ute", ANNA[1])) for n in range(998))]
+    unknown = [subject(IDA), *(subject((f"=Gast{n}^Ute", ANNA[1])) for n in range(998))]
     await search(three.sued, *ANNA)
     await nord.stop()
     with closing(sqlite3.connect(nord.home.grants)) as con:  # as a killed 0.5.0 has left it
         con.executescript("PRAGMA secure_delete = OFF; DROP TABLE counts")
-        con.executemany(INSERT, [(sued.node, *e, "named", sued.clock.wall_s()) for e in strangers])
+        con.executemany(INSERT, [(sued.node, *e, "named", sued.clock.wall_s()) for e in unknown])
         con.commit()
         log = nord.home.grants.with_name("grants.sqlite-wal")
         logged = log.read_bytes()
@@ -185,7 +185,7 @@ async def test_an_update_moves_strangers_into_memory_without_a_trace_and_counts_
         file.write_bytes(logged)
     await start_holder(three)
     await until(lambda: not [*nord.home.folder.glob("*.damaged")])
-    await until(lambda: not has_trace(nord, *strangers))
+    await until(lambda: not has_trace(nord, *unknown))
     await copy_arrives_and_owner_stops(three)
     await restart_holder(three)
     assert await listed(three.sued) == {STUDY, LATE}

@@ -19,7 +19,7 @@ from tests.web.page.test_scheduled import DAY, FORM
 
 OWN = "1.2.826.0.1.78"
 MAY_BE_MORE = "There may be more studies at West."
-NOT_SOUGHT = "Priors were not sought at West: strangers"
+NOT_SOUGHT = "Priors were not sought at West: others"
 
 pytestmark = pytest.mark.expensive
 
@@ -78,7 +78,7 @@ async def test_a_patient_without_a_birth_date_may_have_more_studies(three, hides
     for path in (DAY, f"/timeline/{OWN}", f"/export/{OWN}"):
         page = (await browser.get(path)).body.decode()
         notice = MAY_BE_MORE if "export" in path else NOT_SOUGHT
-        if hides:  # Nord lets everybody browse, but as a stranger it needs a name, too
+        if hides:  # Nord lets everybody browse, but as a non-partner it needs a name, too
             notice = notice.replace("West", "Nord, West")
             page = page.replace("West, Nord", "Nord, West")
         assert (page.count(notice), "No priors" in page) == (1, False), path

@@ -64,15 +64,15 @@ async def retrieve(node, patient_id, issuer, **options):
 
 
 async def finds_nothing(node, patient_id, issuer):
-    """Whether a C-GET sends nothing. Strangers get no ID, so with them it asks for the name."""
+    """Whether a C-GET sends nothing. Non-partners get no ID, so with them it asks for the name."""
     result = await retrieve(node, patient_id, issuer)
-    status = 0xA702 if node.context.strangers() else 0
+    status = 0xA702 if node.context.non_partners() else 0
     return (result.end.status, result.instances) == (status, {})
 
 
 async def look_up(node, *patient):
-    """Strangers get no Patient ID, so a clinic that hides finds theirs only after the name."""
-    if node.context.strangers():
+    """Non-partners get no Patient ID, so a clinic that hides finds theirs only after the name."""
+    if node.context.non_partners():
         assert (await search(node, *patient)).matches
 
 
@@ -238,7 +238,7 @@ async def test_own_images_in_a_copy_are_not_omitted_in_silence(three):
     assert (end.status, end.comment, end.completed) == (0xB000, OTHER_ISSUER, 1)
 
 
-async def test_a_strangers_copy_does_not_disturb_this_clinics_patient(three):
+async def test_a_non_partners_copy_does_not_disturb_this_clinics_patient(three):
     await receive(three.nord, image(number=2), image("1.2.3", OTTO, number=3))
     assert len(await retrieved(three.nord, "Muster-7", "NORD")) == 1
 

@@ -3,13 +3,13 @@
 import pytest
 
 from meshpacs.common.problem_kinds import ProblemKinds
-from meshpacs.node.additions import Additions
+from meshpacs.node.incoming.arrival_gate import ArrivalGate
 from meshpacs.node.replication.checks import copy_problems
 from tests.mesh.fetching.fetch_nodes import STUDY, instance
 from tests.node.erasure.erasing_nodes import held
+from tests.node.incoming.test_arrival_gate import IMAGES, capture
 from tests.node.replication.copy_counts import COPYING
 from tests.node.stored_files import store
-from tests.node.test_additions import IMAGES, capture
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 
@@ -43,7 +43,7 @@ async def until_known(node, *holders):
     "sent", [IMAGES, [instance(3)], [capture()]], ids=["same", "more", "result"]
 )
 async def test_a_further_owner_is_not_a_barred_holder(tmp_path, monkeypatch, sent):
-    monkeypatch.setattr(Additions, "_decide", lambda *_: False)  # a result stays undecided
+    monkeypatch.setattr(ArrivalGate, "_decide", lambda *_: False)  # a result stays undecided
     async with local_mesh(tmp_path) as mesh:
         _, north, south = await practices(mesh)
         await store(south, "CT1", *sent)

@@ -86,7 +86,7 @@ def test_graphs_refuse_loops_and_unknown_nodes_and_know_whether_they_are_connect
     with pytest.raises(ValueError, match="no edge"):
         graph("loop", 2, [(1, 1)])
     with pytest.raises(ValueError, match="no edge"):
-        graph("stranger", 2, [(0, 2)])
+        graph("outsider", 2, [(0, 2)])
     parts = graph("parts", 4, [(1, 0), (0, 1), (3, 2)])
     assert parts.edges == ((0, 1), (2, 3))
     assert not parts.connected

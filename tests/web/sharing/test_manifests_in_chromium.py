@@ -128,9 +128,9 @@ def test_what_a_clinic_has_signed_stays_valid_when_its_keys_change(check) -> Non
     for signer in (NORD, renewed):
         packed = answer(("Nord", renewed, signed(signer, *IMAGES)))
         assert check(packed) == [{"name": "Nord", "isOwn": True}]
-    stranger = SUED.rotated(b"5" * 64)
-    chain = (NORD.chain[0], stranger.chain[1])
-    manifest = msgpack.packb(signed(stranger, *IMAGES, origin=NORD))
+    outsider = SUED.rotated(b"5" * 64)
+    chain = (NORD.chain[0], outsider.chain[1])
+    manifest = msgpack.packb(signed(outsider, *IMAGES, origin=NORD))
     packed = msgpack.packb([MESH, [["Nord", chain, manifest]]])
     assert check(packed) == "refused", "the earlier key has not signed the later one"
 

@@ -50,10 +50,10 @@ def test_a_changed_repeated_or_missing_message_is_refused() -> None:
 
 
 def test_without_the_links_key_nobody_gets_an_answer_or_can_give_one() -> None:
-    stranger, viewer = ViewerHandshake(OTHER_KEY), ViewerHandshake(KEY)
+    outsider, viewer = ViewerHandshake(OTHER_KEY), ViewerHandshake(KEY)
     with pytest.raises(PeerFault):
-        answer_viewer(KEY, stranger.first)
-    answer, _ = answer_viewer(OTHER_KEY, stranger.first)
+        answer_viewer(KEY, outsider.first)
+    answer, _ = answer_viewer(OTHER_KEY, outsider.first)
     with pytest.raises(PeerFault):
         viewer.finish(answer)
 

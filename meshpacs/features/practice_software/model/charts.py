@@ -126,5 +126,5 @@ def reason_to_wait(study: Provenance) -> str:
         return REASSIGNED
     if study.is_name_doubtful and not (study.is_ordered or study.is_known):
         return OTHER_GIVEN_NAME
-    is_stranger = study.is_from_elsewhere and not (study.is_ordered or study.is_known)
-    return FROM_ELSEWHERE if is_stranger or study.is_owner_unknown else ""
+    is_unconfirmed = study.is_from_elsewhere and not (study.is_ordered or study.is_known)
+    return FROM_ELSEWHERE if is_unconfirmed or study.is_owner_unknown else ""

@@ -351,7 +351,7 @@ class Filing(Component):
         is_undecided = bool(marks.undecided) and not is_signed_here
         if not (is_shared or is_undecided or has_other_owner) or context.is_only_member:
             return False
-        return not await node.additions.orders.includes(study.records[0])
+        return not await node.arrival_gate.orders.includes(study.records[0])
 
     async def _is_from_elsewhere(self, study: OwnStudy) -> bool:
         """Whether a study has a foreign issuer, came in a file, or came long after it was made."""

@@ -1,6 +1,6 @@
 """`DiskFolder`: a folder on a portable disk, with copies from one member for another (PROTOCOL 13).
 
-Everything in it is encrypted for the receiver. Names and contents tell a stranger nothing but the
+Everything in it is encrypted for the receiver. Names and contents tell an outsider nothing but the
 sizes of studies and chunks. `disk_format.py` writes and reads the file of one study.
 
 Everything is synchronous. Callers turn an `OSError` into a `portable_disk_fault`.

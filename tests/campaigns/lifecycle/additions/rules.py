@@ -11,6 +11,6 @@ async def check_additions(world):
     for clinic in world.running:
         for image, row in await clinic.find("local", "IssuerOfPatientID"):
             issuer = row["attributes"].get("IssuerOfPatientID")
-            strangers = set(world.members.values()) - world.model.owners(image.study)
-            is_right = all(issuer != each.config.issuer for each in strangers)
+            non_owners = set(world.members.values()) - world.model.owners(image.study)
+            is_right = all(issuer != each.config.issuer for each in non_owners)
             world.require(Rule.ADDITIONS, is_right, f"{clinic} shows {image} with {issuer}")

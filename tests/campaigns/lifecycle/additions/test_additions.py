@@ -33,6 +33,6 @@ def test_the_rules_hold_with_an_addition(runner, seed):
     ],
 )
 def test_a_wrong_attribution_is_found(runner, monkeypatch, always, steps, rule):
-    monkeypatch.setattr("meshpacs.node.additions.attribute", lambda _: always)
+    monkeypatch.setattr("meshpacs.node.incoming.arrival_gate.attribute", lambda _: always)
     history = runner.replay(1, read_steps(f"receive South 1 A1; fetch East 1; {steps}"))
     assert history.violation.rule is rule

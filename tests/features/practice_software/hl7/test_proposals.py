@@ -16,7 +16,7 @@ from meshpacs.features.practice_software import proposals, waiting
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.study_search import find_text
-from meshpacs.node.worklist.announced_changes import STRANGER_S
+from meshpacs.node.worklist.announced_changes import UNSEEN_S
 from meshpacs.node.worklist.entry_files import entry_files
 from meshpacs.operation.health.views import PeerState
 from meshpacs.query.query import Query
@@ -248,11 +248,11 @@ async def test_a_twin_who_comes_later_under_the_former_id_gets_no_proposal(clini
     assert await derived(clinic) == []
 
 
-async def test_a_merge_of_strangers_is_soon_forgotten_unless_a_study_arrives(clinic):
+async def test_a_merge_of_unseen_patients_is_soon_forgotten_unless_a_study_arrives(clinic):
     await clinic.accept(change(), change(former="5"))
     await clinic.add_study()
     assert await derived(clinic)
-    later_s = clinic.store.now_s() + STRANGER_S + 1
+    later_s = clinic.store.now_s() + UNSEEN_S + 1
     clinic.store.file.now_s = lambda: later_s
     await clinic.store.worker.catch_up()
     assert await clinic.store.changes.announced_ids() == {"4711"}

@@ -88,7 +88,7 @@ def test_a_disk_of_another_mesh_is_for_no_member(folder):
     assert refused.value.receiver is None
 
 
-def test_a_stranger_reads_neither_uids_nor_images_nor_names_of_clinics(folder):
+def test_an_outsider_reads_neither_uids_nor_images_nor_names_of_clinics(folder):
     store(folder, [b"Muster^Anna" * 9])
     files = [path for path in folder.path.rglob("*") if path.is_file()]
     everything = b"".join(str(path).encode() + path.read_bytes() for path in files)

@@ -1,8 +1,8 @@
-"""`Additions`: stores what AEs and STOW-RS clients send as own, as a copy, or as an addition.
+"""`ArrivalGate`: every instance that a running node receives or imports passes here.
 
-It gathers the facts for `ownership/attribution.py` without asking another clinic. An addition's
-series is marked in this node's manifest before its first instance is stored, so no member ever
-sees it as this clinic's.
+It is stored as this clinic's own, as a copy, or as an addition. The gate gathers the facts for
+`ownership/attribution.py` without asking another clinic. An addition's series is marked in this
+node's manifest before its first instance is stored, so no member ever sees it as this clinic's.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -31,9 +31,9 @@ from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.study_changes import POLL_S, Changed, StudyChanges
 from meshpacs.node.erasure.erased_copies import ErasedCopies
 from meshpacs.node.incoming.file_batch import CommitGroup
-from meshpacs.node.incoming.relabelled import RESTORER, Returned, relabelling_of, withdrawn_prior
+from meshpacs.node.local_ids.relabelled import RESTORER, Relabelled, relabelling_of, withdrawn_prior
+from meshpacs.node.local_ids.relabelled_instances import RelabelledInstances
 from meshpacs.node.local_ids.restored_instances import RestoredInstances
-from meshpacs.node.local_ids.returned import ReturnedInstances
 from meshpacs.node.ownership.attribution import (
     Arrival,
     Attribution,
@@ -102,7 +102,7 @@ class _Prior(Frozen, kw_only=True):
     is_withdrawn: bool
 
 
-class Additions(Component):
+class ArrivalGate(Component):
     """Synchronous methods are for trio's worker threads."""
 
     _context: NodeContext
@@ -115,7 +115,7 @@ class Additions(Component):
     _is_shared: Callable[[str], bool]
     """Whether this clinic shares the AE with this title: `DeliveryService.is_shared_here`."""
     _recipients: Recipients
-    _returned: ReturnedInstances
+    _relabelled: RelabelledInstances
 
     def __post_init__(self) -> None:
         self._manifests = self._services.manifest_store
@@ -155,7 +155,7 @@ class Additions(Component):
             return unchanged
         written = writer.written
         assert written is not None, "it is finished"
-        if not self._returned.recognise(writer, has_local_ids=False):
+        if not self._relabelled.recognise(writer, has_local_ids=False):
             if self._continues_own(written):
                 group.add(writer)
                 return None
@@ -172,8 +172,8 @@ class Additions(Component):
         """Store a finished instance. A STOW-RS client has no `calling_ae`."""
         written = writer.written
         assert written is not None, "it is finished"
-        returned = self._returned.recognise(writer, has_local_ids=has_local_ids)
-        if returned and (result := self._store_returned(writer, written, returned)):
+        relabelled = self._relabelled.recognise(writer, has_local_ids=has_local_ids)
+        if relabelled and (result := self._store_relabelled(writer, written, relabelled)):
             return result
         if self._continues_own(written):
             return writer.store()
@@ -231,8 +231,8 @@ class Additions(Component):
     ) -> StoreResult | None:
         assert writer.written is not None, "it is finished"
         header = writer.written.header
-        returned = relabelling_of(writer) if unchanged is None else None
-        if returned and (result := self._store_returned(writer, writer.written, returned)):
+        relabelled = relabelling_of(writer) if unchanged is None else None
+        if relabelled and (result := self._store_relabelled(writer, writer.written, relabelled)):
             if result.outcome is StoreOutcome.UNCHANGED and not self._is_here(header):
                 raise withdrawn_prior()
             return result
@@ -242,43 +242,47 @@ class Additions(Component):
     def _is_here(self, header: Header) -> bool:
         return bool(self._context.archive.entries_of(header.study_uid, [header.sop_uid]))
 
-    def _store_returned(
-        self, writer: InstanceWriter, written: WrittenInstance, returned: Returned
+    def _store_relabelled(
+        self, writer: InstanceWriter, written: WrittenInstance, relabelled: Relabelled
     ) -> StoreResult | None:
         """Store an instance with its study's patient; None if it is a new acquisition instead."""
         archive = self._context.archive
         header = written.header
         traces = archive.traces(header.study_uid, header.sop_uid)
-        if returned.is_original:
-            return self._store_original(writer, written, returned, traces)
+        if relabelled.is_original:
+            return self._store_original(writer, written, relabelled, traces)
         study = self._study(written, written.came_from, traces)
         study = replace(study, sender=Sender.WORKSTATION, is_misfiled=False)
         arrival = self._arrival(written, study, traces)
         is_unknown = not (arrival.is_own_study or arrival.has_other_owner)
         is_result = arrival.is_derived or not is_image(written.entry)
-        if is_unknown and is_result and returned.undo_with_issuer:
-            with writer.rewritten(returned.undo_with_issuer) as undone:
+        if is_unknown and is_result and relabelled.undo_with_issuer:
+            with writer.rewritten(relabelled.undo_with_issuer) as undone:
                 return undone.finish() or self._store_undecided(undone, header)
         if is_new_acquisition(arrival):
             return None
-        with writer.rewritten(returned.undo) as undone:
+        with writer.rewritten(relabelled.undo) as undone:
             return undone.finish() or self._store_as(attribute(arrival), undone, study, traces)
 
     def _store_original(
-        self, writer: InstanceWriter, written: WrittenInstance, returned: Returned, traces: Traces
+        self,
+        writer: InstanceWriter,
+        written: WrittenInstance,
+        relabelled: Relabelled,
+        traces: Traces,
     ) -> StoreResult:
         """Store an instance that a node has relabelled; see `local_ids/restored_instances.py`."""
         header = written.header
-        prior = self._prior(header.study_uid, returned.issuer, traces)
+        prior = self._prior(header.study_uid, relabelled.issuer, traces)
         if header.series_uid in prior.own_series and header.sop_uid not in prior.listed:
-            with writer.rewritten(returned.undo) as undone:
+            with writer.rewritten(relabelled.undo) as undone:
                 return undone.commit()
         if prior.is_withdrawn or self._has_become_copy(header):
             return StoreResult(StoreOutcome.UNCHANGED, written.entry, header.study_uid)
         if header.sop_uid in prior.listed:
-            with writer.rewritten(returned.undo) as undone:
+            with writer.rewritten(relabelled.undo) as undone:
                 return undone.finish() or undone.store_as_copy()
-        with writer.rewritten(returned.undo_with_issuer or returned.undo, RESTORER) as undone:
+        with writer.rewritten(relabelled.undo_with_issuer or relabelled.undo, RESTORER) as undone:
             return undone.finish() or self._store_undecided(undone, header)
 
     def _has_become_copy(self, header: Header) -> bool:

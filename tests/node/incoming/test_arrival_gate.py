@@ -14,11 +14,11 @@ from meshpacs.common.problems import Health
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_NAME, Level, first_text
 from meshpacs.dataset.uids import IMPLICIT_LITTLE
 from meshpacs.features.practice_software.results.own_study import own_study
-from meshpacs.node import additions
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.home import Home
 from meshpacs.node.erasure import erased_copies, restricted_copies
 from meshpacs.node.erasure.wording import erasure_findings
+from meshpacs.node.incoming import arrival_gate
 from meshpacs.node.incoming.receiver import import_offline
 from meshpacs.node.incoming.views import InstanceNotStored
 from meshpacs.node.patients.person import patient_in
@@ -44,7 +44,7 @@ LETTER = instance(1, series="8", modality="DOC", sop_class="1.2.840.10008.5.1.4.
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr(additions, "SEEK_S", 0.1)
+    monkeypatch.setattr(arrival_gate, "SEEK_S", 0.1)
     monkeypatch.setattr(erased_copies, "POSTPONED_S", 0.1)
     monkeypatch.setattr(restricted_copies, "POLL_S", 0.1)
 
@@ -444,7 +444,7 @@ async def test_a_holder_follows_the_owner_although_it_got_a_result_while_undecid
         await store(north, "CT1", *IMAGES)
         await until(lambda: held(hub) == 2)
         with monkeypatch.context() as undecided:
-            undecided.setattr(additions.Additions, "_decide", lambda *_: False)
+            undecided.setattr(arrival_gate.ArrivalGate, "_decide", lambda *_: False)
             await store(south, "VIEWER", capture())
             await until(lambda: held(hub) == 3)
             await south.stop()
@@ -458,7 +458,7 @@ async def test_a_holder_follows_the_owner_although_it_got_a_result_while_undecid
 async def test_a_holder_does_not_delete_a_result_that_may_be_an_absent_clinics_examination(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(additions.Additions, "_decide", lambda *_: False)
+    monkeypatch.setattr(arrival_gate.ArrivalGate, "_decide", lambda *_: False)
     async with local_mesh(tmp_path) as mesh:
         north, south = await two_clinics(mesh, with_copy=False)
         await store(south, "ECG", LETTER)

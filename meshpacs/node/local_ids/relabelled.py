@@ -16,7 +16,7 @@ UNKNOWN_ISSUER = "UNKNOWN"
 """Stands in for the issuer of a clinic that has none, so that its IDs are not taken for ours."""
 
 
-class Returned(NamedTuple):
+class Relabelled(NamedTuple):
     """An instance that has a local label in place of its study's patient."""
 
     undo: HeaderChange
@@ -29,7 +29,7 @@ class Returned(NamedTuple):
     """Like `undo`, but also states that issuer. For a study that does not imply it here."""
 
 
-def relabelling_of(writer: InstanceWriter, *, has_local_ids: bool = False) -> Returned | None:
+def relabelling_of(writer: InstanceWriter, *, has_local_ids: bool = False) -> Relabelled | None:
     """Recognise a finished instance by the item that a node has added. For any thread."""
     assert writer.written is not None, "it is finished"
     record = writer.written.header.record
@@ -45,7 +45,7 @@ def relabelling_of(writer: InstanceWriter, *, has_local_ids: bool = False) -> Re
         return None
     issuer = relabelling.original_issuer(window(), syntax, record) or UNKNOWN_ISSUER
     undo = partial(relabelling.restored, header=record)
-    return Returned(undo, kinship is Kinship.SAME, issuer, partial(undo, issuer=issuer))
+    return Relabelled(undo, kinship is Kinship.SAME, issuer, partial(undo, issuer=issuer))
 
 
 def withdrawn_prior() -> Refused:

@@ -1,4 +1,4 @@
-"""`ReturnedInstances`: recognises what a workstation stores into a prior under its local ID.
+"""`RelabelledInstances`: recognises what a workstation stores into a prior under its local ID.
 
 Stored as it is, such an instance would be a conflict or a second patient in another clinic's study.
 """
@@ -12,29 +12,29 @@ from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.structs import Component
 from meshpacs.dataset.attributes import Record
-from meshpacs.node.incoming.relabelled import Returned, relabelling_of
 from meshpacs.node.local_ids.local_labels import LocalLabels
+from meshpacs.node.local_ids.relabelled import Relabelled, relabelling_of
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.query.mixed_studies import patient_of
 from meshpacs.query.same_person import contradicts
 from meshpacs.transcoding import relabelling
 
 
-class ReturnedInstances(Component):
+class RelabelledInstances(Component):
     """Call it in trio's worker threads. No other clinic is asked."""
 
     _archive: Archive
     _labels: LocalLabels
     _ownership: Ownership
 
-    def recognise(self, writer: InstanceWriter, *, has_local_ids: bool) -> Returned | None:
+    def recognise(self, writer: InstanceWriter, *, has_local_ids: bool) -> Relabelled | None:
         """Check a finished instance. `has_local_ids` is the option of the AE that has sent it."""
         assert writer.written is not None, "it is finished"
-        if returned := relabelling_of(writer, has_local_ids=has_local_ids):
-            return returned
+        if relabelled := relabelling_of(writer, has_local_ids=has_local_ids):
+            return relabelled
         header = writer.written.header
         if has_local_ids and (patient := self._stored_patient(header, writer.written.came_from)):
-            return Returned(partial(relabelling.with_patient, patient=patient), is_original=False)
+            return Relabelled(partial(relabelling.with_patient, patient=patient), is_original=False)
         return None
 
     def _stored_patient(self, header: Header, sender: str) -> Record | None:
