@@ -42,8 +42,7 @@ class ProblemKind(IntEnum):
     COLLECTION = 28
     MEMBER = 29
     HOLDER = 30
-    OLD_HOLDER = 31
-    SPLIT = 32
+    SPLIT = 32  # 31 was `old_holder`
     ROSTER = 33
     HANDOVER = 34
     RUNS_TWICE = 35
@@ -52,9 +51,7 @@ class ProblemKind(IntEnum):
     MODALITY = 38
 
 
-SHARED_KINDS = frozenset((
-    ProblemKind.OLD_HOLDER, ProblemKind.SPLIT, ProblemKind.ROSTER, ProblemKind.HANDOVER,
-))  # fmt: skip
+SHARED_KINDS = frozenset((ProblemKind.SPLIT, ProblemKind.ROSTER, ProblemKind.HANDOVER))
 """Problems of the whole mesh, which many clinics report at once."""
 
 

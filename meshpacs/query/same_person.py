@@ -244,12 +244,7 @@ def may_have_wrong_birth_date(one: Patient, other: Patient) -> bool:
 
 
 def _are_near_dates(one: str, other: str) -> bool:
-    """Whether two dates differ by a day, in one digit, or by swapped digits or day and month.
-
-    Namesakes who are exactly a year apart are not offered, as the compatibility check expects.
-    """
-    if one[4:] == other[4:] and abs(int(one[:4]) - int(other[:4])) == 1:
-        return False
+    """Whether two dates differ by a day, in one digit, or by swapped digits or day and month."""
     places = [at for at in range(len(one)) if one[at] != other[at]]
     at = places[0]
     with_swapped_digits = one[:at] + one[at : at + 2][::-1] + one[at + 2 :]

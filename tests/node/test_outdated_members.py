@@ -17,7 +17,7 @@ from tests.node.replication.copy_counts import COPYING, kept
 from tests.node.whole_nodes import local_mesh, study, uids, wait_for_state
 from tests.waiting import until
 
-OLD = "0.7.0"
+OLD = "0.9.0"
 
 
 def give_old_record(patch, node):

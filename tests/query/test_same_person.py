@@ -145,7 +145,7 @@ def test_names_are_alike_only_by_real_words_and_with_one_birth_date(one, other, 
      ("Müller^Eva", "19790209", True), ("Müller^Eva", "19070209", True),
      ("Müller^Eva", "19700902", True), ("Müller^Eva", "1970.02.10", True),
      ("Müller^Eva", "19700209", False), ("Müller^Eva", "19710309", False),
-     ("Müller^Eva", "19710209", False), ("Müller^Ida", "", False), ("Müller^E.", "", False)],
+     ("Müller^Eva", "19710209", True), ("Müller^Ida", "", False), ("Müller^E.", "", False)],
 )  # fmt: skip
 def test_a_full_name_is_offered_if_its_birth_date_is_unknown_or_near(name, born, is_offered):
     pair = Demographics("Müller^Eva", "19700209"), Demographics(name, born)

@@ -51,10 +51,7 @@ SEED_BYTES = 16
 A longer seed would leave no space for an address.
 """
 SEPARATE_MARK = b"sep"
-"""The prefix of the seed in an invite from a separate practice. It leaves 104 random bits.
-
-It is not a field of its own, because release 0.9.0 would refuse such an invite.
-"""
+"""The prefix of the seed in an invite from a separate practice. It leaves 104 random bits."""
 CHECKSUM_BYTES = 4
 
 ROLE_CODES = (Role.MEMBER, Role.CUSTODIAN, Role.RELAY, Role.RESEARCHER, Role.OBSERVER)

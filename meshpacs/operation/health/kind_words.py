@@ -220,11 +220,6 @@ WORDS: dict[int, KindWords] = {
         phrase("It does not keep or remove its copies as it should."),
         phrase("`meshpacs health` lists the remaining steps."),
     ),
-    ProblemKind.OLD_HOLDER: KindWords(
-        phrase("older release"),
-        phrase("A clinic with an older release ignores lists of readers or erasures."),
-        phrase("`meshpacs health` names the clinic that must update."),
-    ),
     ProblemKind.SPLIT: KindWords(
         phrase("split mesh"),
         phrase("The mesh is split."),
