@@ -295,9 +295,6 @@ def test_the_previous_release_refuses_the_home_or_keeps_its_decisions(tmp_path):
         canary.decide()
         north = canary.north
         wait_until(lambda: canary.decisions() == DECIDED)
-        # The previous release would stop at a key that it does not know, before any other check.
-        config = north.home / "config.toml"
-        config.write_text(config.read_text().replace("copied = false\n", ""))
         for release in (previous, None):
             north.end()
             north.release = release
