@@ -30,7 +30,7 @@ def drop_alerts_without_key(home: Home) -> None:
 
 def note_time_of_update(home: Home) -> None:
     """Releases up to 0.9.0 let items leave *To do*. Those that come back are listed as one."""
-    if home.needs_upgrade and not home.dismissed_items.exists():
+    if not home.dismissed_items.exists():
         last = "SELECT arrived_us + 1 FROM instances WHERE own ORDER BY instance DESC LIMIT 1"
         arrivals = select(home.index, last) if "instances" in tables(home.index) else ()
         file = JsonFile(home.dismissed_items, StoredDismissals)

@@ -33,16 +33,21 @@ ENCRYPT_COMMENT = """\
 
 
 def convert_settings(home: Home) -> None:
-    """Release 0.9.0 had options that are gone, and let a separate practice allow all holders.
+    """Release 0.9.0 trusted the host's accounts, and let a separate practice allow all holders.
 
     A file that stays as it is, such as a read-only one, is safe: the node ignores the options,
     makes no further copies, and asks for holders.
     """
-    if home.needs_upgrade:  # in a current home, nobody gains a right unchosen
-        for step in (_let_trusted_accounts_store, _keep_present_holders):
-            with suppress(MeshError):
-                step(home)
-    with suppress(MeshError):  # last, because a missing `trust_host` meant true
+    for step in (_let_trusted_accounts_store, _keep_present_holders, _encrypt_new_backups):
+        with suppress(MeshError):
+            step(home)
+
+
+def remove_retired_options(home: Home) -> None:
+    """Clean a file of 0.9.0, also one that was put back later. Nobody gains a right by that."""
+    with suppress(MeshError):
+        if "trust_host" in _dicom_table(home):
+            _encrypt_new_backups(home)
         for key in RETIRED_KEYS:
             remove_setting(home.config, key, RETIRED_COMMENTS[key])
 
@@ -52,14 +57,9 @@ def _let_trusted_accounts_store(home: Home) -> None:
         write_durably(home.local_senders, b"")
 
 
-def encrypt_new_backups(home: Home) -> None:
-    """Up to release 0.9.0, `init` and `join` wrote `encrypt = false`, which nobody had chosen.
-
-    A file of that time that was put back later still has `trust_host`.
-    """
-    with suppress(MeshError):  # a read-only file is the administrator's own
-        if home.needs_upgrade or "trust_host" in _dicom_table(home):
-            remove_setting(home.config, "backup.encrypt", ENCRYPT_COMMENT)
+def _encrypt_new_backups(home: Home) -> None:
+    """Up to release 0.9.0, `init` and `join` wrote `encrypt = false`, which nobody had chosen."""
+    remove_setting(home.config, "backup.encrypt", ENCRYPT_COMMENT)
 
 
 def _dicom_table(home: Home) -> dict[str, object]:

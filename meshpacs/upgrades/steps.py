@@ -1,11 +1,15 @@
 """The steps of an upgrade in their order, and the functions that run them.
 
-A step recognizes the old format in its file, and changes nothing otherwise. It is durable when it
-returns, and safe to repeat after a crash. It leaves a missing or damaged file to the node.
+A step is durable when it returns, and safe to repeat after a crash. It leaves a missing or damaged
+file to the node.
 
-Each start of a node runs all steps, because an old file can come into a current home: from a
-backup, with a moved archive, or on a disk that was not mounted. Commands run them only if
-`Home.needs_upgrade`, so the first new step of a release also raises `HOME_FORMAT`.
+Most steps recognize the old format in their file, and change nothing otherwise. Each start of a
+node runs these, because an old file can come into a current home: from a backup, with a moved
+archive, or on a disk that was not mounted. Any other step would take a later release's choice for
+an old default, so it runs only in a home of the format that it converts.
+
+Commands run steps only if `Home.needs_upgrade`, so the first new step of a release also raises
+`HOME_FORMAT`.
 """
 
 from collections.abc import Awaitable, Callable
@@ -16,25 +20,27 @@ from meshpacs.common.disk import disk_faults
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.sqlite_library import check_sqlite
 from meshpacs.features.whole_node import WholeNode
-from meshpacs.node.core.home import Home
+from meshpacs.node.core.home import FORMAT_OF_0_9_0, HOME_FORMAT, Home
 from meshpacs.upgrades import decisions, indexes, json_files, practice_software, settings, stores
 
-STEPS: tuple[Callable[[Home], None], ...] = (
-    indexes.complete_archive_index,
-    indexes.complete_collection_indexes,
-    stores.extend_notes,
-    decisions.move_restrictions,
-    decisions.move_opt_outs,
-    decisions.move_unreleased,
-    stores.count_grants,
-    stores.limit_work_item_depth,
-    practice_software.convert_outbox,
-    json_files.add_viewer_digest,
-    json_files.drop_alerts_without_key,
-    json_files.note_time_of_update,
-    settings.encrypt_new_backups,
-    settings.convert_settings,
-)
+ANY_FORMAT = HOME_FORMAT
+
+STEPS: dict[Callable[[Home], None], int] = {
+    indexes.complete_archive_index: ANY_FORMAT,
+    indexes.complete_collection_indexes: ANY_FORMAT,
+    stores.extend_notes: ANY_FORMAT,
+    decisions.move_restrictions: ANY_FORMAT,
+    decisions.move_opt_outs: ANY_FORMAT,
+    decisions.move_unreleased: ANY_FORMAT,
+    stores.count_grants: ANY_FORMAT,
+    stores.limit_work_item_depth: ANY_FORMAT,
+    practice_software.convert_outbox: ANY_FORMAT,
+    json_files.add_viewer_digest: ANY_FORMAT,
+    json_files.drop_alerts_without_key: ANY_FORMAT,
+    json_files.note_time_of_update: FORMAT_OF_0_9_0,
+    settings.convert_settings: FORMAT_OF_0_9_0,
+}
+"""Each step, with the newest format of a home that it converts."""
 
 NODE_STEPS: tuple[Callable[[WholeNode], Awaitable[None]], ...] = (
     practice_software.announce_proposals,
@@ -51,12 +57,16 @@ def run_steps(home: Home) -> None:
         MeshError: the disk is full or failing, or decisions about patients cannot be read.
     """
     with disk_faults(home.folder):
-        if is_old := home.needs_upgrade:
+        former = home.format
+        if former < HOME_FORMAT:
             home.set_format(is_upgraded=False)  # first, so that older releases refuse the home
-        for step in STEPS:
-            step(home)
-        if is_old:
+        for step, newest_format in STEPS.items():
+            if former <= newest_format:
+                step(home)
+        if former < HOME_FORMAT:
             home.set_format(is_upgraded=True)
+        # Only now: a repeated `convert_settings` would take a missing `trust_host` for true.
+        settings.remove_retired_options(home)
 
 
 def upgrade(home: Home) -> None:

@@ -171,7 +171,7 @@ def test_older_releases_refuse_a_home_from_the_first_step_and_commands_finish_it
         raise OSError(errno.ENOSPC, "full")
 
     with monkeypatch.context() as patch, pytest.raises(disk.DiskFull, match="is full"):  # noqa: PT012
-        patch.setattr(steps, "STEPS", (fill_disk,))
+        patch.setattr(steps, "STEPS", {fill_disk: HOME_FORMAT})
         upgrade(old)
     assert (old.facts()["format"], old.needs_upgrade) == (str(HOME_FORMAT), True)
     assert run("token", "list", "--home", str(old.folder)).exception is None

@@ -22,15 +22,17 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.text_files import unicode_text
 from meshpacs.windows.service_home import installed_home
 
-HOME_FORMAT = 3
+HOME_FORMAT = 4
 """The version of the home's format, which `mesh.json` has as `format`.
 
 A release increases it if it has new steps in `upgrades/`, or stores something that older versions
 would damage. These refuse a home with a higher number.
 """
 
+FORMAT_OF_0_9_0 = 2
+
 UPGRADING = "upgrading"
-"""The key that `mesh.json` has from the first step of an upgrade until after the last."""
+"""The key under which `mesh.json` keeps the former format until an upgrade has ended."""
 
 
 SERVICE_HOME = installed_home() or Path("/var/lib/meshpacs")
@@ -248,14 +250,20 @@ class Home(HomeLayout):
         disk.write_durably(self.mesh_file, json.dumps(document, indent=1).encode() + b"\n")
 
     @property
+    def format(self) -> int:
+        """The format of the home's files. It is the former one until an upgrade has ended."""
+        facts = self.facts()
+        former = facts.get(UPGRADING, facts.get("format", "1"))
+        return int(former) if former.isdecimal() else FORMAT_OF_0_9_0  # 0.10.0 wrote "true"
+
+    @property
     def needs_upgrade(self) -> bool:
         """Whether this is the home of an earlier release, or its upgrade was interrupted."""
-        facts = self.facts()
-        return facts.get("format") != str(HOME_FORMAT) or UPGRADING in facts
+        return self.format < HOME_FORMAT
 
     def set_format(self, *, is_upgraded: bool) -> None:
         """Make older releases refuse this home. Needs the lock."""
-        facts = self.facts() | {"format": str(HOME_FORMAT), UPGRADING: "true"}
+        facts = self.facts() | {"format": str(HOME_FORMAT), UPGRADING: str(self.format)}
         if is_upgraded:
             del facts[UPGRADING]
         self.write_mesh_file(facts)

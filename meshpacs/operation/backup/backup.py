@@ -38,7 +38,7 @@ from meshpacs.node.core.checks import day_of
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.home import Home
+from meshpacs.node.core.home import FORMAT_OF_0_9_0, Home
 from meshpacs.node.core.stored_identity import read_identity, read_stored_identity
 from meshpacs.operation.backup.catalog import NOTES, Decisions, open_catalog
 from meshpacs.operation.backup.coding import Encrypted
@@ -379,9 +379,9 @@ def _prepare(home: Home, folder: Path, *, new: bool, encrypt: bool | None) -> Ba
 
 
 def _is_set_to_encrypt(home: Home) -> bool:
-    """True unless the administrator has set it otherwise, which earlier releases did unasked."""
+    """True unless the administrator has set it otherwise, which 0.9.0 did unasked."""
     with suppress(LocalFault):  # a mistake in config.toml must not lead to a plain backup
-        return home.needs_upgrade or load_config(home.config, {}).backup_encrypt
+        return home.format <= FORMAT_OF_0_9_0 or load_config(home.config, {}).backup_encrypt
     return True
 
 

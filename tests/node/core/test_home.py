@@ -171,7 +171,7 @@ def test_a_home_has_a_node_once_mesh_json_exists(home):
         home.require_node()
     home.require_no_node()
     home.write_mesh_file({"mesh": "00", "name": "Nord"})
-    assert home.facts() == {"format": "3", "mesh": "00", "name": "Nord"}
+    assert home.facts() == {"format": str(HOME_FORMAT), "mesh": "00", "name": "Nord"}
     home.require_node()
     with pytest.raises(LocalFault, match="already a node in"):
         home.require_no_node()
@@ -259,7 +259,19 @@ def test_an_older_home_gets_the_present_format_and_keeps_its_facts(tmp_path):
     home.mesh_file.write_text('{"mesh": "ab"}')
     assert home.needs_upgrade
     home.set_format(is_upgraded=True)
-    assert home.facts() == {"mesh": "ab", "format": "3"}
+    assert home.facts() == {"mesh": "ab", "format": str(HOME_FORMAT)}
+
+
+@pytest.mark.parametrize(
+    ("facts", "former"),
+    [({"format": "2"}, 2), ({"format": "3"}, 3), ({"format": "3", "upgrading": "true"}, 2)],
+)
+def test_a_home_keeps_its_former_format_however_often_its_upgrade_begins(tmp_path, facts, former):
+    home = Home(tmp_path)
+    home.write_mesh_file(facts)
+    for _ in range(2):
+        home.set_format(is_upgraded=False)
+        assert (home.format, home.needs_upgrade) == (former, True)
 
 
 def test_a_home_of_a_newer_version_is_refused_and_not_changed(tmp_path):

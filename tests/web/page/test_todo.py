@@ -19,6 +19,7 @@ from tests.dataset.small_files import instance
 from tests.node.rejections import test_rejections as rejections
 from tests.node.restrictions.test_covered_studies import hand_over, revoke
 from tests.node.whole_nodes import local_mesh
+from tests.upgrades.old_homes import mark_as_old
 from tests.web.page.sample_patients import ANNA, BELA, browser, file
 
 IDA = ANNA | {"PatientName": "Muster^Ida"}
@@ -109,7 +110,7 @@ async def test_the_doubts_of_a_bulk_import_are_one_item(nord, tmp_path):
 async def test_the_doubts_from_before_the_update_are_one_item(nord, tmp_path):
     await nord.take_in(tmp_path / "n", todays(BELA) | {"3": file("1.3", "4711", IDA)})
     await nord.stop()
-    nord.home.set_format(is_upgraded=False)
+    mark_as_old(nord.home)
     upgrade(nord.home)
     await nord.start()
     assert await listed(await browser(nord.service, tmp_path)) == (["Doubts in older studies"], 1)
