@@ -1,4 +1,4 @@
-"""Checks that the SQLite with which Python was built can run meshpacs."""
+"""Checks that Python's SQLite can run meshpacs, and has it check a database for damage."""
 
 import sqlite3
 from contextlib import closing
@@ -16,6 +16,22 @@ HOW = (
     "Install meshpacs with a Python that has its own SQLite, such as that of conda-forge, or run "
     "the container. See `meshpacs help install`."
 )
+
+FALSE_ALARM = "NULL value in patient_alternatives.names"
+"""What SQLite 3.40 reports for each row of that table in an index of release 0.10.0.
+
+It misreads a WITHOUT ROWID table whose last column is not the last that it stores, so a key's
+columns must come first. A backup and a restore read such an index before its upgrade.
+"""
+
+
+def check_database(con: sqlite3.Connection) -> None:
+    """Read a whole database. Raises `sqlite3.DatabaseError` if it is damaged."""
+    for (finding,) in con.execute(f"PRAGMA quick_check({2**31 - 1})").fetchall():
+        if finding not in ("ok", FALSE_ALARM):
+            damage = sqlite3.DatabaseError(finding)
+            damage.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+            raise damage
 
 
 @cache

@@ -27,7 +27,7 @@ from meshpacs.common.errors import LocalFault
 from meshpacs.dataset.uids import KEY_OBJECT_SELECTION
 from meshpacs.node.core.config_file import load_config
 from meshpacs.node.core.home import Home
-from meshpacs.upgrades.databases import select, tables
+from meshpacs.upgrades.databases import change, select, tables
 
 BEFORE_0_6_0 = (
     "INSERT OR IGNORE INTO deletions SELECT * FROM removed",
@@ -48,10 +48,7 @@ BEFORE_0_7_0 = (
     "DELETE FROM lost_studies WHERE study_uid NOT IN (SELECT study_uid FROM losses)",
 )
 
-BEFORE_0_10_0 = (
-    # It ended a study's mark for any image. `end_mark_for` now leaves out screen captures.
-    "DROP TRIGGER IF EXISTS need_renewed",
-)
+FORMAT_OF_0_10_0 = 4
 
 
 def complete_archive_index(home: Home) -> None:
@@ -72,6 +69,8 @@ def complete_index(path: Path) -> None:
     formats = "SELECT value FROM facts WHERE name = 'format'"
     if "facts" not in tables(path) or INDEX_FORMAT in select(path, formats):
         return
+    # That of 0.10.0 fails the check of SQLite 3.40. Opening the index creates today's.
+    change(path, "DROP TABLE IF EXISTS patient_alternatives;")
     try:
         with closing(IndexDatabase(path, sync_folder)) as index:
             index.write(_complete)
@@ -82,14 +81,15 @@ def complete_index(path: Path) -> None:
 
 def _complete(tx: IndexTransaction) -> None:
     con = tx.con
-    facts = {name for (name,) in con.execute("SELECT name FROM facts")}
+    facts = dict(con.execute("SELECT name, value FROM facts"))
     if "format" not in facts:
-        _complete_oldest_tables(con, facts)
+        _complete_oldest_tables(con, set(facts))
+    if facts.get("format", 0) < FORMAT_OF_0_10_0:
+        _queue_former_patients(con)
+        # It ended a study's mark for any image. `end_mark_for` now leaves out screen captures.
+        con.execute("DROP TRIGGER IF EXISTS need_renewed")
     _add_patient_alternatives(con)
-    _queue_former_patients(con)
-    con.execute("DROP TRIGGER IF EXISTS need_renewed")  # it has ended marks for screen captures
-    for statement in (*BEFORE_0_10_0, MARK_FORMAT):
-        con.execute(statement)
+    con.execute(MARK_FORMAT)
 
 
 def _complete_oldest_tables(con: sqlite3.Connection, facts: set[str]) -> None:
@@ -105,7 +105,6 @@ def _complete_oldest_tables(con: sqlite3.Connection, facts: set[str]) -> None:
 
 
 def _add_patient_alternatives(con: sqlite3.Connection) -> None:
-    """Releases before 0.10.0 have found a study only by the patient in its row."""
     for (study,) in con.execute(
         "SELECT DISTINCT study FROM study_values v CROSS JOIN series USING (series)"
         " CROSS JOIN studies t USING (study) WHERE NOT instr(t.record, substr(v.patient, 2))"

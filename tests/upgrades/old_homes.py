@@ -60,3 +60,15 @@ def write_former_files(home: Home) -> None:
     for name, uid in (("unreleased", "1.3"), ("released", "1.4")):
         table = f"CREATE TABLE {name} (key INTEGER PRIMARY KEY, study_uid TEXT NOT NULL);"
         run_sql(home.unreleased, f"{table} INSERT INTO {name} VALUES (1, '{uid}')")
+
+
+INDEX_OF_0_10_0 = """
+CREATE TEMP TABLE rows AS SELECT study, names, birth_date, record FROM patient_alternatives;
+DROP TABLE patient_alternatives;
+CREATE TABLE patient_alternatives (
+    study INTEGER NOT NULL, names TEXT NOT NULL, birth_date, record BLOB NOT NULL,
+    PRIMARY KEY (study, record)
+) WITHOUT ROWID;
+INSERT INTO patient_alternatives SELECT * FROM rows;
+UPDATE facts SET value = 4 WHERE name = 'format';
+"""

@@ -29,6 +29,7 @@ from meshpacs.archive.index.sort_keys import SEVERAL_INDEX
 from meshpacs.archive.index.study_ids import STUDY_ID_INDEX, VERSION_ID_INDEX
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault
 from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.sqlite_library import check_database
 from meshpacs.common.structs import Frozen, Mutable, field
 
 T = TypeVar("T")
@@ -39,7 +40,7 @@ SCHEMA_VERSION = 1
 S3_SCHEMA_VERSION = 2
 """The version if images are in S3. Older releases, which would consider them lost, refuse it."""
 
-INDEX_FORMAT = 4
+INDEX_FORMAT = 5
 """Rises with each table that `upgrades/` must fill."""
 
 MARK_FORMAT = f"INSERT OR REPLACE INTO facts VALUES ('format', {INDEX_FORMAT})"  # noqa: S608
@@ -253,11 +254,7 @@ class IndexDatabase:
             IndexDamaged: damage was found.
         """
         with self.reader() as con:
-            (result,) = con.execute("PRAGMA quick_check(1)").fetchone()
-            if result != "ok":
-                damage = sqlite3.DatabaseError(result)
-                damage.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
-                raise damage
+            check_database(con)
 
     def _fault(self, error: OSError | sqlite3.Error) -> MeshError:
         """Translate an error, and remember whether the index is damaged."""

@@ -107,8 +107,8 @@ def write_patient_alternatives(con: sqlite3.Connection, study: int) -> None:
         if (columns := (_names(other), _date(other, BIRTH_DATE))) not in known:
             known.add(columns)
             values = pack({tag: other[tag] for tag in NAME_AND_BIRTH_DATE if tag in other})
-            insert = "INSERT INTO patient_alternatives VALUES (?, ?, ?, ?)"
-            con.execute(insert, (study, *columns, values))
+            table = "patient_alternatives (study, record, names, birth_date)"
+            con.execute(f"INSERT INTO {table} VALUES (?, ?, ?, ?)", (study, values, *columns))  # noqa: S608
 
 
 def choose_study_attributes(tx: IndexTransaction, study_uid: str) -> None:

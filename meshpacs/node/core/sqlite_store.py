@@ -19,6 +19,7 @@ from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import FULL_FLUSH, IndexDamaged, disk_fault, replace_file, sync_folder
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.logger import log
+from meshpacs.common.sqlite_library import check_database
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -92,7 +93,7 @@ class SqliteStore:
             try:
                 with closing(sqlite3.connect(self._path)) as con:
                     con.set_progress_handler(lambda: self._closed, 10_000)
-                    _check(con, self._path)
+                    check_database(con)
             except sqlite3.Error as error:
                 raise disk_fault(error, self._path) from error
 
@@ -201,7 +202,7 @@ def _connected(path: Path, schema: str, *, check: bool) -> sqlite3.Connection:
     try:
         con = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=5.0)
         try:
-            _prepare(con, path, schema, check=check)
+            _prepare(con, schema, check=check)
             path.chmod(0o600)  # its UIDs can identify patients
             sync_folder(path.parent)
         except BaseException:
@@ -212,18 +213,12 @@ def _connected(path: Path, schema: str, *, check: bool) -> sqlite3.Connection:
     return con
 
 
-def _check(con: sqlite3.Connection, path: Path) -> None:
-    (found,) = con.execute("PRAGMA quick_check(1)").fetchone()
-    if found != "ok":
-        raise IndexDamaged("{path} is damaged.").format(path=path)
-
-
-def _prepare(con: sqlite3.Connection, path: Path, schema: str, *, check: bool) -> None:
+def _prepare(con: sqlite3.Connection, schema: str, *, check: bool) -> None:
     con.execute(FULL_FLUSH)
     con.execute("PRAGMA journal_mode = WAL")
     con.execute("PRAGMA synchronous = FULL")
     if check:
-        _check(con, path)
+        check_database(con)
     if not con.execute("SELECT 1 FROM sqlite_schema").fetchone():
         # By this number a backup tells a file that was recreated from the one that it has.
         schema += f"\nPRAGMA application_id = {wall_us() % 2**31};"

@@ -30,6 +30,7 @@ from meshpacs.common.json_file import JsonFile
 from meshpacs.common.mounts import absent_mount, share_disk
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
+from meshpacs.common.sqlite_library import check_database
 from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.common.tally import NotDone, Tally
 from meshpacs.common.text_files import decoded
@@ -698,17 +699,15 @@ def _copy_database(source: Path, target: Path) -> None:
             file.seek(18)
             file.write(b"\x01\x01")
         with closing(open_index(target)) as copy:
-            (result,) = copy.execute("PRAGMA quick_check(1)").fetchone()
+            check_database(copy)
     except sqlite3.Error as error:
         if not isinstance(disk.disk_fault(error, source), Damaged):
             raise
-        result = str(error)
-    if result != "ok":
         raise Damaged(
             "{source} is damaged. The previous backup is unchanged.",
             "Restart the node, which repairs its index, and repeat the command. If that does not "
             "help, restore the backup.",
-        ).format(source=source)
+        ).format(source=source) from error
 
 
 def _check_complete(index: sqlite3.Connection) -> None:
