@@ -620,7 +620,7 @@ class ErasedCopies(Component):
 
 def _why_hidden(erasures: Collection[SignedNote], instances: int) -> str:
     """The detail of the audit entry for instances that these notes have hidden."""
-    if any(erasure.note.act is Act.RESTRICT for erasure in erasures):
+    if any(erasure.note.act == Act.RESTRICT for erasure in erasures):
         return RESTRICTED_ELSEWHERE
     detail = "erased at all clinics"
     if all(parts_of(erasure.note) for erasure in erasures):

@@ -31,7 +31,7 @@ def collection_operations(operations: Iterable[Operation]) -> Iterator[Operation
 
 
 async def _answer(endpoint: Endpoint, node: WholeNode, request: Request) -> ASGIApp:
-    is_administrator = request.scope[CALLER].role is UserRole.ADMINISTRATOR
+    is_administrator = request.scope[CALLER].role == UserRole.ADMINISTRATOR
     try:
         studies = node.datasets.open(
             request.path_params["collection"], is_administrator=is_administrator

@@ -263,7 +263,7 @@ def render(request: Request, template: str, **values: object) -> str:
 def _advice_links(request: Request) -> Callable[[str], str] | None:
     """What makes the addresses of links in advice; None if the user may not follow them."""
     caller = request.scope.get(CALLER)
-    may_follow = caller is not None and caller.role is UserRole.ADMINISTRATOR
+    may_follow = caller is not None and caller.role == UserRole.ADMINISTRATOR
     return partial(address, request) if may_follow else None
 
 

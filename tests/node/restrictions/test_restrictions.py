@@ -21,6 +21,8 @@ from meshpacs.mesh.protocol.messages import (
     WantRows,
 )
 from meshpacs.mesh.signed_notes.study_notes import Act
+from meshpacs.node.audit.kinds import kind_of
+from meshpacs.node.audit.messages import Event
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from meshpacs.query.query import Query
@@ -47,6 +49,11 @@ async def test_a_restricted_patients_studies_stay_inside_the_clinic(tmp_path):
         view = await nord.service.restrictions.restrict("7")
         assert (view.patient_names, view.studies, view.hidden) == (("Muster^Anna",), 1, ("Sued",))
         assert held(sued) == 0
+        logged = await sued.service.audit.who("7", "")
+        removals = [entry for entry in logged if entry.event == Event.DELETED.meaning]
+        assert [(kind_of(entry), entry.detail) for entry in removals] == [
+            ("restricted", "restricted to another clinic")
+        ]
         await nord.take_in(tmp_path / "new", {"1": study(8)})  # restricted from its first image on
         for query in (PATIENT, Query(Level.PATIENT), Query(Level.IMAGE)):
             assert not (await sued.find(query)).matches
