@@ -291,7 +291,7 @@ def _dicom_server(node: WholeNode, parts: _DicomParts, watchers: trio.Nursery) -
     home = node.context.home
     config = node.context.config
     worklist = Worklist.of(home, config.config)
-    node.orders.in_worklist_folder = partial(scheduled_studies, worklist)
+    node.hooks.in_worklist_folder = partial(scheduled_studies, worklist)
     add_check = partial(node.context.checks.add, in_thread=True)
     add_check(partial(_key_problems, home, config), kind=ProblemKind.CERTIFICATE)
     add_check(parts.registry.problems, kind=ProblemKind.CONFIG)

@@ -69,6 +69,7 @@ class GateParts:
     def __init__(self, network: Network, stores: Stores) -> None:
         self.network = network
         self.context = context = network.context
+        self.hooks = context.hooks
         self.revision = context.revision
         self.membership = network.membership
         self.commitments = stores.commitments

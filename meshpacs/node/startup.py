@@ -115,7 +115,7 @@ async def open_node(
                 stores = Stores(commitments, notes, decisions, emergencies, work_items, unreleased)
                 service = kind(network, stores, copy_intervals, relay_times)
                 for step in before_serving:
-                    service.before_serving(partial(step, service))
+                    service.hooks.before_serving.append(partial(step, service))
                 async with service.run():
                     if not adds_servers:
                         service.context.requests.started.set()

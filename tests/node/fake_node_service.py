@@ -25,6 +25,7 @@ from meshpacs.features.prefetch.prefetcher import Prefetcher
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.audit_requests import AuditRequests
 from meshpacs.node.core.config_file import ConfigView
+from meshpacs.node.core.hooks import Hooks
 from meshpacs.node.core.revision import Revision
 from meshpacs.node.corrections.corrections import Corrections
 from meshpacs.node.delivery import DeliveryService, OrderHandler, SharedDestinationView
@@ -366,7 +367,7 @@ class FakeNodeService:
 
     questions = SimpleNamespace(are_offered=bool, count=int, has_about=lambda _: False)
     collections = datasets = SimpleNamespace(all=tuple)
-    store_hook = None
+    hooks: Hooks = field(default_factory=Hooks)
     note_stored = staticmethod(lambda study_uid: None)
     is_researcher = False
     links_file: Path = Path("no-linked-patients.json")
@@ -433,7 +434,6 @@ class FakeNodeService:
             import_from_disk=lambda _disk, report, _former: on_disk(report, DISK_IMPORT),
         )  # fmt: skip
         self.copies.uncopied = self._uncopied
-        self.copies.pinned = []
         self.clean_stop = canned(CleanStop, lambda *_: None, {"uncopied": 2})
         self.absences = SimpleNamespace(searches={"complete": 3, "covered": 2, "gap": 1})
         answers = {"catch_up": None, "priors_of": None}

@@ -56,9 +56,8 @@ def _context_of(node: NodeService) -> Iterator[object]:
 def _listeners_of(node: NodeService) -> tuple[object, ...]:
     return (
         node.context.requests.handlers, node.note_exchange._listeners, node.gate.pending,
-        node.decisions._stores, node.decisions._others, node.on_failed_transfer,
-        node.awaited_notes.on_begin,
-        node.copies.pinned, node.deletion.checks, node.old_studies.open_work,
+        node.decisions._stores, node.decisions._others, node.awaited_notes.on_begin,
+        node.hooks.on_failed_transfer,
     )  # fmt: skip
 
 

@@ -59,7 +59,6 @@ async def test_only_these_parts_refer_to_parts_that_are_created_after_them(tmp_p
     assert {edge for edge in graph.edges if created.index(edge[0]) < created.index(edge[1])} == {
         ("membership", "list_notes"),
         ("note_exchange", "set_back"),
-        ("attendances", "monitor"),
         ("fetcher", "finder"),
         ("monitor", "paths"),
     }

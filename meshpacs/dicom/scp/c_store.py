@@ -165,7 +165,7 @@ class _IncomingInstance:
         self._comment = refusal_comment(fault)
         self._reason = fault.what
         self._association.not_stored_reason = fault.why
-        if (hook := self._association.node_service.store_hook) is not None:
+        if (hook := self._association.node_service.hooks.store_hook) is not None:
             hook.note_refused(self._request.sop_uid, fault)
 
     async def discard(self) -> None:

@@ -25,6 +25,7 @@ from meshpacs.common.limits import MAX_WORKLIST_STEPS
 from meshpacs.common.logger import log
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, Mutable, field, replace
+from meshpacs.dataset.attributes import Record
 from meshpacs.dataset.encoding import MalformedIdentifier
 from meshpacs.dicom.protocol import identifiers
 from meshpacs.dicom.protocol.messages import FindRequest, FindResponse
@@ -36,7 +37,6 @@ from meshpacs.dicom.scp.worklist_values import with_modality_codes
 from meshpacs.node.core.config import Config
 from meshpacs.node.core.home import Home
 from meshpacs.node.worklist.mpps_status import Progress, State, read_progress
-from meshpacs.node.worklist.ordered_studies import OrderedStudy
 from meshpacs.query.matching import flat_matcher
 from meshpacs.query.query import Rules
 
@@ -108,11 +108,11 @@ async def serve_worklist_find(
     await send_final(received, final, unsent)
 
 
-async def scheduled_studies(worklist: "Worklist") -> list[OrderedStudy]:
-    """The studies on a worklist, for a waiting C-STORE; none if the folder does not answer."""
+async def scheduled_studies(worklist: "Worklist") -> list[Record]:
+    """The entries of a worklist, for a waiting C-STORE; none if the folder does not answer."""
     with trio.move_on_after(STORE_WAITS_S), suppress(Unavailable):
         listing = await with_timeout(worklist.everything)
-        return [OrderedStudy.of(step.record) for step in listing.steps]
+        return [step.record for step in listing.steps]
     return []
 
 

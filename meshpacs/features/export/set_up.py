@@ -19,5 +19,5 @@ def set_up(
         node.context, node.ownership, node.restrictions, node.opt_outs, node.consents,
         node.stores.unreleased, node.holds, node.match_decisions, node.audit,
     )  # fmt: skip
-    node.add_workers(Worker("old_reviews", exports.discard_old_reviews, UNTIL_WOKEN))
+    node.hooks.workers.append(Worker("old_reviews", exports.discard_old_reviews, UNTIL_WOKEN))
     return exports, decisions

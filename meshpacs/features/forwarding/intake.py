@@ -18,7 +18,7 @@ from meshpacs.common.structs import Component, Mutable, replace
 from meshpacs.features.forwarding.rules import Rule
 from meshpacs.features.forwarding.store import ForwardingStore, Receipt, Source
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_events import MovedInstances
+from meshpacs.node.core.hooks import MovedInstances
 
 PAUSE_US = SECOND
 """The pause of all senders after which receipts are closed, so that rules do not slow a burst."""

@@ -39,7 +39,7 @@ from meshpacs.features.migration.work import Progress, Work, space_left
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.core.hooks import RemovedStudy
 from meshpacs.node.corrections.patient_corrections import PatientCorrections
 from meshpacs.node.corrections.series_moves import SeriesMoves
 from meshpacs.node.incoming.recent_callers import RecentCallers

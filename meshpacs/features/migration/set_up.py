@@ -19,7 +19,7 @@ def set_up(node: OperatedNode) -> Migration:
         node.context, node.stores.notes, node.ownership, node.stores.unreleased, node.audit,
         node.patient_corrections, node.moves, node.dicom_callers,
     )  # fmt: skip
-    node.store_hook = migration
+    node.hooks.store_hook = migration
     node.context.checks.add(
         migration.problems, kind=ProblemKind.MIGRATION, before=node.backup_schedule.problems
     )

@@ -16,7 +16,7 @@ from meshpacs.features.practice_software.model import examinations
 from meshpacs.features.practice_software.model.examinations import Intent
 from meshpacs.features.practice_software.patient_changes import changed_since
 from meshpacs.features.practice_software.studies import studies_with
-from meshpacs.node.core.study_events import StudyRequest
+from meshpacs.node.core.hooks import StudyRequest
 from meshpacs.node.patients.person import patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService

@@ -76,9 +76,9 @@ def set_up(node: NodeService, reports: Reports, migration: Migration) -> Practic
     proposals = ProposalWatcher(node)
     node.decisions.follow(proposals.reconcile, Home.practice)
     node.decisions.follow(filing.reconcile, Home.results)
-    node.decisions.sent_results = outbox.count_filed
-    node.old_studies.open_work.append(outbox.unsent_studies)
-    node.add_workers(watcher.worker, proposals.worker)
+    node.hooks.sent_results = outbox.count_filed
+    node.hooks.open_work.append(outbox.unsent_studies)
+    node.hooks.workers += (watcher.worker, proposals.worker)
     context.checks.add(results.problems, kind=ProblemKind.RESULTS, before=node.rejections.problems)
     gdt = GdtFolder(node)
     return PracticeSoftware(node, reports, filing, results, watcher, gdt, RecentCallers())

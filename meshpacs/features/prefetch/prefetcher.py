@@ -42,7 +42,7 @@ from meshpacs.mesh.replication.priors import next_fetches
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import PREFETCH, PREFETCHED_FROM, Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.core.hooks import RemovedStudy
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.decisions.resolver import Resolver
 from meshpacs.node.outgoing.prefetch_links import PrefetchLinks

@@ -37,7 +37,7 @@ def set_up(node: NodeService, migration: Migration) -> Prefetcher:
     node.context.events.stored.append(note_stored)
     node.decisions.follow(prefetcher.reconcile)
     node.decisions.follow(kept.reconcile, Home.kept_searches)
-    node.copies.pinned += (prefetcher.kept, kept.studies)
+    node.hooks.pinned += (prefetcher.kept, kept.studies)
     return prefetcher
 
 

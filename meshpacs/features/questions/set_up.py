@@ -27,10 +27,10 @@ def set_up(node: OperatedNode, reports: Reports) -> Questions:
         context, store, rules, exchange, arrivals, node.patients, reports,
         node.membership.find_member,
     )  # fmt: skip
-    reports.needs.asked_about = questions.study_uids
-    node.copies.pinned.append(arrivals.kept)
-    node.absences.lacks_confined = partial(lacks_confined, context, store)
+    node.hooks.asked_about = questions.study_uids
+    node.hooks.pinned.append(arrivals.kept)
+    node.hooks.lacks_confined = partial(lacks_confined, context, store)
     node.decisions.follow(questions.reconcile, Home.questions)
-    node.before_serving(exchange.start)
-    node.add_workers(*questions.workers)
+    node.hooks.before_serving.append(exchange.start)
+    node.hooks.workers += questions.workers
     return questions

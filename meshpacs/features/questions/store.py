@@ -17,8 +17,8 @@ from meshpacs.mesh.protocol.messages import Question, QuestionAnswer, QuestionSt
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.hooks import StudyRequest
 from meshpacs.node.core.sqlite_store import SqliteStore
-from meshpacs.node.core.study_events import StudyRequest
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.grants import Grant, Grants, QuestionGrant, Reason
 

@@ -12,7 +12,7 @@ from meshpacs.common.limits import MAX_KEPT_MEASUREMENTS
 from meshpacs.common.structs import Component, replace
 from meshpacs.features.reports.marks import Measurement
 from meshpacs.features.reports.store import ReportStore, StudyOrigin
-from meshpacs.node.core.study_events import MovedInstances
+from meshpacs.node.core.hooks import MovedInstances
 
 
 class Measurements(Component):

@@ -1,6 +1,6 @@
 """`ReportNeeds`: doctors' marks, orders and questions that decide whether a study is unread."""
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection
 from contextlib import suppress
 from enum import StrEnum
 from functools import partial
@@ -12,7 +12,7 @@ from meshpacs.common.workers import Bug, Worker, logged
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_events import StudyRequest
+from meshpacs.node.core.hooks import StudyRequest
 from meshpacs.node.worklist.ordered_studies import OrderedStudies
 from meshpacs.query.reported_images import Reopening
 
@@ -45,8 +45,6 @@ class ReportNeeds(Component):
     _audit: AuditLog
 
     def __post_init__(self) -> None:
-        self.asked_about: Callable[[], Iterable[str]] = tuple
-        """Returns the UIDs of the studies with a question. The feature of questions sets it."""
         self.worker = Worker("report_needs", self._follow_requests, FOLLOW_S, delay_s=FOLLOW_S)
         self._is_quick = True
         """Whether the last look has ended well, and had few requests to read."""
@@ -88,12 +86,12 @@ class ReportNeeds(Component):
         reopened, has_imported = await self._context.executor.read(
             lambda: (archive.reopened_by_questions(), archive.unread.has_imported())
         )
-        if ended := reopened and reopened.difference(self.asked_about()):
+        if ended := reopened and reopened.difference(self._context.hooks.asked_about()):
             await self._context.executor.write(archive.unread.end_questions, ended)
         if not has_imported:
             return
         self._is_quick = False
-        asked = [(uid, "", "") for uid in self.asked_about()]
+        asked = [(uid, "", "") for uid in self._context.hooks.asked_about()]
         if requests := [*asked, *await self._orders.numbers()]:
             await self._context.executor.write(archive.unread.note_requests, requests)
         self._is_quick = len(requests) <= FEW_REQUESTS

@@ -25,10 +25,10 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
         node.access, gate, retrievals, node.audit, node.decisions,
     )  # fmt: skip
     node.decisions.follow(submissions.reconcile, Home.reports)
-    node.old_studies.open_work.append(partial(store.studies, signed=False))
-    node.old_studies.open_work.append(partial(store.studies, signed=True))
+    node.hooks.open_work.append(partial(store.studies, signed=False))
+    node.hooks.open_work.append(partial(store.studies, signed=True))
     needs = ReportNeeds(context, node.arrival_gate.orders, node.audit)
-    node.add_workers(submissions.worker, needs.worker)
+    node.hooks.workers += (submissions.worker, needs.worker)
     context.checks.add(
         submissions.problems, kind=ProblemKind.REPORTS, before=node.opt_outs.problems
     )

@@ -15,7 +15,7 @@ from meshpacs.operation.operated_node import OperatedNode
 def set_up(node: OperatedNode) -> tuple[Reviews, Collections, Datasets, CaseSearch, Publishing]:
     reviews = Reviews(node.context, node.gate, node.audit, lambda: node.network.nursery)
     node.decisions.follow(reviews.reconcile, Home.reviews)
-    node.at_stop(reviews.close)
+    node.hooks.at_stop.append(reviews.close)
     collections = _set_up_collections(node, reviews)
     cases = CaseSearch(collections, node.retrievals)
     return reviews, collections, Datasets(collections), cases, Publishing(collections, reviews)
@@ -33,10 +33,10 @@ def _set_up_collections(node: OperatedNode, reviews: Reviews) -> Collections:
     )  # fmt: skip
     collections = Collections(shared, cohorts, reviews, node.note_exchange)
     collections.notify = node.notifier.send
-    node.erasure_list.released = collections.sent
+    node.hooks.released = collections.sent
     node.decisions.follow(collections.look_again)
-    node.old_studies.open_work.append(collections.sources.originals_in_use)
-    node.add_task(collections.run)
+    node.hooks.open_work.append(collections.sources.originals_in_use)
+    node.hooks.tasks.append(collections.run)
     context.checks.add(
         collections.problems,
         kind=ProblemKind.COLLECTION,

@@ -4,9 +4,8 @@ A clinic behind a router cannot be reached by browsers. Another member, the meet
 them over a link of the mesh (PROTOCOL 15.2). That member cannot read the messages.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Protocol
 
 import trio
 
@@ -21,33 +20,12 @@ from meshpacs.mesh.membership.founder_chains import readable
 from meshpacs.mesh.protocol.messages import ConnectViewer, LinkPurpose, ViewerData
 from meshpacs.mesh.transport.link import Link, unexpected_message
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.hooks import ViewerConnection
 
 FIRST_MESSAGE_S = 10.0
 
 WAITING = 4
 """Maximum queued messages, of up to 64 KiB, between a browser and its own meeting place."""
-
-
-class ViewerConnection(Protocol):
-    """One end of the connection between a browser and a clinic. The messages are encrypted."""
-
-    async def send(self, message: bytes) -> None:
-        """Send one message. Wait while the other side does not read.
-
-        Raises:
-            Unavailable: the connection has ended.
-        """
-
-    async def receive(self) -> bytes:
-        """Wait for the next message.
-
-        Raises:
-            Unavailable: the connection has ended.
-        """
-
-
-ServeViewer = Callable[[ViewerConnection, str, tuple[IceServer, ...]], Awaitable[None]]
-"""Serves a browser at this network address until it leaves. Raises nothing."""
 
 
 class _LinkSide:
@@ -99,9 +77,7 @@ class BrowserRelay:
     """Connects browsers with clinics, as the meeting place and as the clinic."""
 
     def __init__(self, context: NodeContext) -> None:
-        """Until `serve_viewer` is set, this clinic shares nothing."""
         self._context = context
-        self.serve_viewer: ServeViewer | None = None
         context.requests.serve_links(LinkPurpose.VIEWER, self.serve)
 
     def find(self, beginning: bytes) -> NodeId | None:
@@ -153,7 +129,7 @@ class BrowserRelay:
         await self._serve(_LinkSide(link), first)
 
     async def _serve(self, side: ViewerConnection, first: ConnectViewer) -> None:
-        if self.serve_viewer is not None:
-            await self.serve_viewer(side, first.address, first.ice)
+        if (serve_viewer := self._context.hooks.serve_viewer) is not None:
+            await serve_viewer(side, first.address, first.ice)
         if isinstance(side, _LocalSide):
             side.close()

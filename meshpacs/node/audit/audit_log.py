@@ -52,7 +52,7 @@ from meshpacs.node.audit.messages import (
     listing_of,
 )
 from meshpacs.node.audit.views import AccessCheckView, AccessView
-from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.core.hooks import RemovedStudy
 from meshpacs.node.patients.matching_priors import are_namesakes
 from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.patients.views import StudyPatient

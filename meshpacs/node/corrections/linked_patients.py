@@ -117,7 +117,7 @@ class LinkedPatients(Component):
             uids = {merge.study_uid for merge in merges} - {""} | {
                 study.study_uid for study in here
             }
-            before = await self._decisions.sent_results(uids)
+            before = await self._context.hooks.sent_results(uids)
             for merge in merges:
                 await self._give_back(merge, confirmed=False)
             views = [
@@ -126,7 +126,7 @@ class LinkedPatients(Component):
             removed = await self._matches.take_back(lambda link: link.at_us in times, by)
         with logged("decisions_not_applied"):
             await self._decisions.reconcile(uids)
-        after = await self._decisions.sent_results(uids)
+        after = await self._context.hooks.sent_results(uids)
         back = {view.study_uid for view in views}
         unmerged = {study.study_uid for study in here if not study.former}
         survivors = {link.second.number for link in links if link.is_merge}

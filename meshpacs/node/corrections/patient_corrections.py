@@ -24,6 +24,7 @@ from meshpacs.dataset.attributes import Level, Record, attribute_by_keyword, fir
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.hooks import SentResults
 from meshpacs.node.corrections.corrections import Corrections, difference_views
 from meshpacs.node.corrections.new_patient import NewPatient, corrected
 from meshpacs.node.corrections.views import (
@@ -31,7 +32,7 @@ from meshpacs.node.corrections.views import (
     PatientCorrectionView,
     UncorrectableView,
 )
-from meshpacs.node.decisions.node_decisions import NodeDecisions, SentResults
+from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.outgoing.gate import Gate, LocalUser
 from meshpacs.node.outgoing.retrievals import Retrievals
 from meshpacs.node.ownership.absent_studies import AbsentStudies
@@ -197,7 +198,8 @@ class PatientCorrections(Component):
         # Entries and results are read before and after, to report what the correction did to them.
         is_by_staff = confirmed and not is_listed
         entries = await self._entries_of(studies) if is_by_staff else set()
-        sent_before = SentResults() if is_listed else await self._decisions.sent_results(studies)
+        hooks = self._context.hooks
+        sent_before = SentResults() if is_listed else await hooks.sent_results(studies)
         sent_after = sent_before
         two_patients: tuple[str, ...] = ()
         views = await self._apply(studies, wanted, part, confirmed=confirmed, is_listed=is_listed)
@@ -208,7 +210,7 @@ class PatientCorrections(Component):
             with logged("decisions_not_applied"):
                 await self._decisions.reconcile(studies)
             entries -= await self._entries_of(studies)
-            sent_after = await self._decisions.sent_results(studies)
+            sent_after = await hooks.sent_results(studies)
             two_patients = await self._with_two_patients(views)
         return PatientCorrectionView(
             studies=tuple(views),
@@ -220,7 +222,7 @@ class PatientCorrections(Component):
             results_withdrawn=sent_after.withdrawals > sent_before.withdrawals,
             two_patients=two_patients,
             still_merged=still_merged,
-            forwarded_to=await self._decisions.forwarded_to([view.study_uid for view in views]),
+            forwarded_to=await hooks.forwarded_to([view.study_uid for view in views]),
             own_alternative=checked.own_alternative,
             kept_issuers=checked.kept_issuers,
             objections_left=left,

@@ -25,7 +25,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.home import Home
-from meshpacs.node.core.study_events import MovedInstances
+from meshpacs.node.core.hooks import MovedInstances
 from meshpacs.node.corrections.patient_corrections import StudyPart, describe_patient
 from meshpacs.node.corrections.views import MoveView
 from meshpacs.node.decisions.node_decisions import NodeDecisions
@@ -155,10 +155,10 @@ class SeriesMoves(Component):
 
     async def _leave_source(self, event: MovedInstances) -> tuple[frozenset[bytes], bool]:
         """Erase what the target now has. Returns the notes, and whether results were withdrawn."""
-        before = await self._decisions.sent_results([event.source])
+        before = await self._context.hooks.sent_results([event.source])
         await self._context.events.moved.tell(event)
         erasures = await self._erasures.erase(event.source, REASON, event.new_uids)
-        after = await self._decisions.sent_results([event.source])
+        after = await self._context.hooks.sent_results([event.source])
         return erasures, after.withdrawals > before.withdrawals
 
     def _check(

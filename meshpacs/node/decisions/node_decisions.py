@@ -5,7 +5,7 @@ Whatever the node sends by itself waits for `settled` first. Users' requests nev
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
 
 import trio
 
@@ -16,8 +16,8 @@ from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, Act
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.hooks import RemovedStudy
 from meshpacs.node.core.study_changes import POLL_S
-from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.decisions.erased_patients import ErasedPatients, PatientErasure
 from meshpacs.node.decisions.identity_notes import IdentityNotes, is_described_by
 from meshpacs.node.decisions.resolver import Probe, Resolver
@@ -41,23 +41,6 @@ gives a row to another person.
 """
 
 
-class SentResults(NamedTuple):
-    """What practice software has got about some studies."""
-
-    studies: int = 0
-    """The studies of which it has results."""
-    withdrawals: int = 0
-    """How often results were withdrawn so far."""
-
-
-async def _nothing_sent(_study_uids: Collection[str]) -> SentResults:
-    return SentResults()
-
-
-async def _nowhere(_study_uids: Collection[str]) -> tuple[str, ...]:
-    return ()
-
-
 class NodeDecisions(Component):
     _context: NodeContext
     _exchange: NoteExchange
@@ -78,10 +61,6 @@ class NodeDecisions(Component):
         self._reconciling = trio.Lock()
         self._reconciled: int | None = None
         """The revision at the beginning of the last pass over all stores."""
-        self.sent_results: Callable[[Collection[str]], Awaitable[SentResults]] = _nothing_sent
-        """Lets a decision tell staff what it means for the patients' charts."""
-        self.forwarded_to: Callable[[Collection[str]], Awaitable[tuple[str, ...]]] = _nowhere
-        """Names the destinations of forwarding rules that have got any of these studies."""
         restored = self._context.home.restored
         self._restored_us = (
             restored.stat().st_mtime_ns // 1000 if restored.exists() else self._context.clock.wall()

@@ -73,8 +73,6 @@ class OldStudies(Component):
     _kept_inside: Callable[[], Collection[str]]
 
     def __post_init__(self) -> None:
-        self.open_work: list[Callable[[], Awaitable[Collection[str]]]] = []
-        """Each returns the studies on which a feature has unfinished work."""
         self._deleting = trio.Lock()
         """Two runs at once would each free the whole missing space."""
 
@@ -211,7 +209,7 @@ class OldStudies(Component):
         }
 
     async def _in_work(self) -> set[str]:
-        return {uid for studies in self.open_work for uid in await studies()}
+        return {uid for studies in self._context.hooks.open_work for uid in await studies()}
 
     async def _take(self, study: _Study, keeps: dict[str, KeptFor], view: OldStudiesView) -> None:
         """Count a study. Unless this is a preview, delete it or have it copied.

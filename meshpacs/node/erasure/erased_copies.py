@@ -40,8 +40,8 @@ from meshpacs.mesh.signed_notes.study_notes import (
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.audit.messages import RESTRICTED_ELSEWHERE
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.hooks import RemovedStudy
 from meshpacs.node.core.study_changes import POLL_S, Changed, StudyChanges
-from meshpacs.node.core.study_events import RemovedStudy
 from meshpacs.node.erasure.compaction import Compaction
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.returned_studies import ReturnedStudies

@@ -22,7 +22,6 @@ from meshpacs.mesh.signed_notes.study_notes import (
     parts_of,
 )
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.released_studies import NothingReleased, ReleasedStudies
 from meshpacs.node.erasure.returned_studies import ReturnedStudies, ReturnedStudy
 from meshpacs.node.erasure.views import ErasedStudy, ErasureView, MovedPart
 from meshpacs.node.ownership.ownership import Ownership
@@ -50,7 +49,6 @@ class ErasureList(Component):
 
     def __post_init__(self) -> None:
         self._store = self._exchange.store
-        self.released: ReleasedStudies = NothingReleased()
 
     def withdrawals(self) -> list[SignedNote]:
         """The erasures and restrictions that are not part of a batch."""
@@ -172,7 +170,7 @@ class ErasureList(Component):
         holders = [
             member.node for member in self._context.roster.members().values() if member.answers
         ]
-        sent = await self.released.laboratories({"", *uids.values()})
+        sent = await self._context.hooks.released.laboratories({"", *uids.values()})
 
         moved: Mapping[bytes, MovedPart] = {}
         if any(erasure.note.act == Act.WITHDRAW for erasure in ordered):

@@ -22,7 +22,7 @@ from meshpacs.mesh.fetching.manifest import contents_of
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.core.hooks import RemovedStudy
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.restricted_copies import RestrictedCopies
 from meshpacs.node.erasure.retention import Retention
@@ -46,8 +46,6 @@ class LocalDeletion(Component):
 
     def __post_init__(self) -> None:
         self._verified_by = self._hidden_copies.held_by
-        self.checks: list[Callable[[str], Awaitable[None]]] = []
-        """Each raises `LocalFault` if a feature still needs a study here."""
 
     async def delete(
         self, study_uid: str, *, even_if_last: bool = False, confirmed: bool = False
@@ -111,7 +109,7 @@ class LocalDeletion(Component):
         """Raise `LocalFault` if a study must stay here, however many copies it has."""
         self._holds.check_not_held(study_uid)
         await self.retention.check(study_uid)
-        for check in self.checks:
+        for check in self._context.hooks.deletion_checks:
             await check(study_uid)
         await self._fetcher.wait_for_copy(study_uid)
         self._fetcher.check_not_fetched(study_uid)

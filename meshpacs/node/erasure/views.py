@@ -1,9 +1,10 @@
 """Results of `delete`, `expired`, `erase` and `hold`, and the reasons for erasures and holds."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.structs import Frozen, Mutable, field
+from meshpacs.node.core.released_studies import Laboratories
 from meshpacs.node.study_state.views import ReceiptView
 
 
@@ -70,20 +71,6 @@ class ErasedStudy(Frozen):
     instances: int
     """The number of erased instances; 0 if it is about the whole study."""
     is_ours: bool
-
-
-class Laboratories(Frozen):
-    """The readers of collections that have pseudonymised copies of some studies."""
-
-    unconfirmed: tuple[str, ...] = ()
-    """Readers that got a copy from this node, and have not confirmed its deletion."""
-    unreachable: tuple[str, ...] = ()
-    """Readers that may have got a copy from a former owner. No member can withdraw such a copy."""
-
-    @classmethod
-    def union(cls, parts: Iterable["Laboratories"]) -> "Laboratories":
-        columns = zip(*((part.unconfirmed, part.unreachable) for part in parts), strict=True)
-        return cls(*(tuple(sorted(set().union(*column))) for column in columns))
 
 
 class ReturnedView(Frozen):

@@ -3,8 +3,9 @@
 from collections.abc import Iterable, Iterator
 
 from meshpacs.common.phrases import counted, joined, naming, phrase
+from meshpacs.node.core.released_studies import Laboratories
 from meshpacs.node.core.view_json import member_json
-from meshpacs.node.erasure.views import EraseView, ErasureView, Laboratories, TracesView
+from meshpacs.node.erasure.views import EraseView, ErasureView, TracesView
 
 RESULTS_WITHDRAWN = phrase(
     "A withdrawal of the results for the practice software is queued. Whatever is left for you to "

@@ -42,10 +42,8 @@ class Retirement:
         membership: Membership,
         states: MemberStudies,
         unreleased: Callable[[], tuple[int, int]],
-        readers_of: Callable[[NodeId], tuple[str, ...]],
     ) -> None:
         """`unreleased` counts, in a thread, the unreleased studies and those without consent."""
-        self._readers_of = readers_of
         self._context = context
         self._membership = membership
         self._states = states
@@ -99,7 +97,7 @@ class Retirement:
             restricted=self._states.restricted_by(node),
             unreleased=unreleased.studies if unreleased else 0,
             without_consent=unreleased.without_consent if unreleased else 0,
-            released_to=self._readers_of(node),
+            released_to=self._context.hooks.released.readers_of(node),
         )
 
 

@@ -1,7 +1,7 @@
 """`Absences`: says what absent clinics hide from a search, now and in the coming week."""
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from time import localtime
 
 import trio
@@ -68,8 +68,6 @@ class Absences(Component):
         )
         self.searches = Counter(dict.fromkeys(("complete", "covered", "gap"), 0))
         """This node's searches since its start, by what the members' absences have hidden."""
-        self.lacks_confined: Callable[[NodeId], Awaitable[bool]] | None = None
-        """Whether a member shows this clinic alone a study that is not here. No set has it."""
         self._asking_ahead: trio.Event | None = None
         """The end of the requests that `expect_search` has begun."""
 
@@ -152,12 +150,13 @@ class Absences(Component):
             node: coverage_of(node, stated, answers, confirmations, attendance, now_s)
             for node, attendance in attendances.items()
         }
-        if self._attendances.is_clock_wrong():
+        hooks = self._context.hooks
+        if hooks.is_clock_wrong():
             # Nobody is known to be still off, so no clean stop is believed.
             for node, coverage in coverages.items():
                 coverages[node] = replace(coverage, since_s=max(1, stated[node].made_s))
         for node, coverage in coverages.items():
-            if coverage.is_covered and self.lacks_confined and await self.lacks_confined(node):
+            if coverage.is_covered and hooks.lacks_confined and await hooks.lacks_confined(node):
                 coverages[node] = coverage.with_uncopied_study()
         return coverages
 

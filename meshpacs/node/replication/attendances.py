@@ -1,7 +1,5 @@
 """`Attendances`: when members are expected online, and whose clean stop is still believed."""
 
-from collections.abc import Callable
-
 from meshpacs.common.ids import HOUR_S, NodeId
 from meshpacs.common.members import Member
 from meshpacs.common.structs import Component
@@ -16,16 +14,12 @@ class Attendances(Component):
     _context: NodeContext
     _replication: ReplicationState
 
-    def __post_init__(self) -> None:
-        self.is_clock_wrong: Callable[[], bool] = lambda: False
-        """Whether this node cannot tell the time, and so cannot tell who is due back."""
-
     def is_stop_believed(self, node: NodeId) -> bool:
         """Whether a member has stopped cleanly, and is not expected back yet."""
         context = self._context
         stated = statement_of(context, node)
         member = context.roster.members().get(node)
-        if stated is None or member is None or self.is_clock_wrong():
+        if stated is None or member is None or context.hooks.is_clock_wrong():
             return False
         return is_stop_believed(stated, self.of(member), context.clock.wall_s())
 

@@ -31,7 +31,7 @@ from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.study_events import RemovedStudy
+from meshpacs.node.core.hooks import RemovedStudy
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.readers.access import ReadAccess
@@ -139,8 +139,6 @@ class Replicator:
         self._used = PendingWrites[str]()
         """Studies that users here have used."""
         self._uses = PendingUses()
-        self.pinned: list[Callable[[], Collection[str]]] = []
-        """Functions that each return the studies that the cache must keep for another feature."""
         self.popular = PopularStudies(context, access, lambda: self.store)
         self._disk_lock = trio.Lock()
         """Held while a portable disk is written or read."""
@@ -552,7 +550,7 @@ class Replicator:
         return (
             study_uid in self._context.events.being_read
             or (study_uid, self._context.node) in self._uses
-            or any(study_uid in pinned() for pinned in self.pinned)
+            or any(study_uid in pinned() for pinned in self._context.hooks.pinned)
         )
 
     async def _note_deleted(self, study: RemovedStudy) -> None:

@@ -10,8 +10,8 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, replace
 from meshpacs.node.audit.audit_log import patient_of
 from meshpacs.node.core.context import NodeContext
+from meshpacs.node.core.released_studies import Laboratories
 from meshpacs.node.erasure.erasures import Erasures
-from meshpacs.node.erasure.views import Laboratories
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.restrictions.patient_studies import Coverage
 from meshpacs.node.restrictions.table import Objection
@@ -49,7 +49,7 @@ class RestrictionReports(Component):
         views = await self._context.executor.read(
             lambda: [self._view(entry, studies[entry.patient], coverage) for entry in entries]
         )
-        forwarded_to = self._erasures.decisions.forwarded_to
+        forwarded_to = self._context.hooks.forwarded_to
         outdated = set(self._context.outdated_archives())
         return tuple(
             [

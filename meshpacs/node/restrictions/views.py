@@ -3,7 +3,7 @@
 from meshpacs.common.ids import Micros
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen
-from meshpacs.node.erasure.views import Laboratories
+from meshpacs.node.core.released_studies import Laboratories
 
 
 class MovedStudy(Frozen):

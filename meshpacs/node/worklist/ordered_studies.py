@@ -1,13 +1,13 @@
 """`OrderedStudies`: says whether this clinic has ordered, scheduled or performed a study."""
 
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 import trio
 
 from meshpacs.common.structs import Component
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Record, stripped_text
-from meshpacs.node.core.home import Home
+from meshpacs.node.core.context import NodeContext
 from meshpacs.node.patients.person import SEX, patient_in
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.worklist.entry_files import entry_files
@@ -33,18 +33,18 @@ class OrderedStudy(NamedTuple):
 
 
 class OrderedStudies(Component):
-    _home: Home
+    _context: NodeContext
     _practice: PracticeStore
     _performed: PerformedSteps
 
-    def __post_init__(self) -> None:
-        self.in_worklist_folder: Callable[[], Awaitable[Iterable[OrderedStudy]]] | None = None
-        """Reads the worklist files of other programs. The DICOM server sets it."""
+    async def _of_other_programs(self) -> list[OrderedStudy]:
+        read = self._context.hooks.in_worklist_folder
+        return [OrderedStudy.of(record) for record in await read()] if read else []
 
     async def numbers(self) -> list[tuple[str, str, str]]:
         """The Study Instance UID, accession number and Patient ID of each order and step."""
-        entries = await trio.to_thread.run_sync(entry_files, self._home)
-        others = await self.in_worklist_folder() if self.in_worklist_folder else ()
+        entries = await trio.to_thread.run_sync(entry_files, self._context.home)
+        others = await self._of_other_programs()
         return [
             *await self._practice.orders.numbers(),
             *((uid, "", "") for uid in await self._performed.study_uids()),
@@ -54,8 +54,8 @@ class OrderedStudies(Component):
 
     async def in_worklist(self) -> list[OrderedStudy]:
         """The studies of all worklist entries."""
-        entries = await trio.to_thread.run_sync(entry_files, self._home)
-        others = await self.in_worklist_folder() if self.in_worklist_folder else ()
+        entries = await trio.to_thread.run_sync(entry_files, self._context.home)
+        others = await self._of_other_programs()
         own = (
             OrderedStudy(entry.study_uid, entry.accession, entry.patient, entry.sex)
             for entry in entries
@@ -72,9 +72,9 @@ class OrderedStudies(Component):
 
         The worklist files of other programs have the time 0.
         """
-        others = await self.in_worklist_folder() if self.in_worklist_folder else ()
+        others = await self._of_other_programs()
         orders = await self._practice.orders.of_patients(number)
-        entries = await trio.to_thread.run_sync(entry_files, self._home)
+        entries = await trio.to_thread.run_sync(entry_files, self._context.home)
         steps = await self._performed.with_patient_id(number)
         return [
             *((order.received_s, order.patient) for order in orders if not order.cancelled),

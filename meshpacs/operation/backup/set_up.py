@@ -21,7 +21,7 @@ def set_up(node: NodeService) -> tuple[Backups, BackupSchedule]:
     add_check(schedule.problems, kind=ProblemKind.BACKUP_FAILED, before=node.activity.problems)
     add_check(partial(backup_age, context), kind=ProblemKind.BACKUP, before=unsent_entries)
     add_check(partial(replaced_archive, context), kind=ProblemKind.RESTORE, before=unsent_entries)
-    node.add_workers(schedule.worker)
+    node.hooks.workers.append(schedule.worker)
     return backups, schedule
 
 

@@ -29,11 +29,10 @@ def set_up(node: NodeService) -> tuple[
     context = node.context
     network = node.network
     monitor = MemberMonitor(context, node.disk_monitor.last, network.connector, network.dialer)
-    # Set late: the core asks, but only the monitor, a layer above it, compares the clocks.
-    node.attendances.is_clock_wrong = monitor.is_own_clock_wrong
+    node.hooks.is_clock_wrong = monitor.is_own_clock_wrong
     prober = PathProber(context, network.dialer)
     paths = PathMonitor(context, monitor, prober)
-    node.on_failed_transfer.append(paths.note_failed_transfer)
+    node.hooks.on_failed_transfer.append(paths.note_failed_transfer)
     pinger = Pinger(context, node.membership, monitor, paths, prober, network.punches)
     status = StatusReporter(
         context, node.membership, node.disk_monitor, node.relays, node.commitments, monitor, paths,
@@ -56,5 +55,5 @@ def set_up(node: NodeService) -> tuple[
         limit_s=inf,  # it takes long in a large archive, and its alert must not be left out
         before=node.erased_copies.compaction.problems,
     )
-    node.add_workers(monitor.worker, paths.worker, sharing.assessor)
+    node.hooks.workers += (monitor.worker, paths.worker, sharing.assessor)
     return monitor, paths, pinger, status, health, sharing, clinics, history, query_path, notifier

@@ -9,5 +9,5 @@ from meshpacs.operation.s3.service import S3Service
 def set_up(node: NodeService) -> S3Service:
     s3 = S3Service(node.context, node.stores.unreleased)
     node.context.checks.add(s3.problems, kind=ProblemKind.S3, in_thread=True, before=missing_issuer)
-    node.add_workers(*s3.workers)
+    node.hooks.workers += s3.workers
     return s3

@@ -23,7 +23,7 @@ class Sharing:
         writer = PageWriter(node, callers)
         images = Images(writer)
         shares = Shares(node.context.home.shares_file, node.node)
-        node.copies.pinned.append(shares.studies)
+        node.hooks.pinned.append(shares.studies)
         self.requests = ShareRequests(node, shares)
         """Requests that make, list and revoke links."""
         views = ShareViews(writer, self.requests, images)
@@ -31,4 +31,4 @@ class Sharing:
         self.app = Starlette(routes=[*place.routes(), *routes_of(views, writer)])
         """Serves the page that opens links, and the view that makes them."""
         study = SharedStudy(node, shares, images)
-        node.browser_relay.serve_viewer = Viewers(node, shares, study.app).serve
+        node.hooks.serve_viewer = Viewers(node, shares, study.app).serve

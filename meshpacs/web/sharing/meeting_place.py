@@ -23,9 +23,9 @@ from meshpacs.common.errors import MeshError, Unavailable
 from meshpacs.common.ice_server import IceServer
 from meshpacs.common.ids import NodeId, short
 from meshpacs.common.logger import log
-from meshpacs.features.sharing.browser_relay import ViewerConnection
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.config import Config
+from meshpacs.node.core.hooks import ViewerConnection
 from meshpacs.web.admin_authentication import ON_TOKEN
 from meshpacs.web.page.view_base import STATIC, KeptFiles, PageWriter
 from meshpacs.web.page.viewer.viewer_tools import NAMES, attribute_names

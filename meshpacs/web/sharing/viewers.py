@@ -13,8 +13,8 @@ from meshpacs.common.acting_user import ActingUser, act_for
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ice_server import IceServer
 from meshpacs.common.logger import log
-from meshpacs.features.sharing.browser_relay import ViewerConnection
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.core.hooks import ViewerConnection
 from meshpacs.node.outgoing.gate import LinkVisitor, retrieve_for
 from meshpacs.web.callers import CALLER, Caller
 from meshpacs.web.sharing.direct_channels import DirectChannel

@@ -196,7 +196,7 @@ async def test_an_erased_study_that_returns_goes_only_if_it_is_kept(started, scp
         await north.rest()
         monkeypatch.setattr(forwarding, "KEPT_US", 0)
         await north.rules._shrink()
-        assert await north.service.decisions.forwarded_to([STUDY]) == ()
+        assert await north.service.hooks.forwarded_to([STUDY]) == ()
 
 
 async def test_decisions_about_others_do_not_end_a_round(started, scp):
@@ -289,7 +289,7 @@ async def test_a_full_destination_is_reported_and_retried_without_end(started, s
 
         await until(has_shrunk)
         assert len(scp.got) == 2
-        assert await north.service.decisions.forwarded_to([STUDY]) == ("WARD",)
+        assert await north.service.hooks.forwarded_to([STUDY]) == ("WARD",)
 
 
 async def test_a_destination_that_hangs_delays_no_other(started, scp):
@@ -375,7 +375,7 @@ async def test_a_replaced_rule_sends_what_waited_and_nothing_older(started):
             assert not (await north.add(to=new.url, replace=True)).secret
             await north.rules.store.recheck_all()
             assert await north.rest() == {"sent": 1}
-            assert {*await north.service.decisions.forwarded_to([STUDY])} == {old.url, new.url}
+            assert {*await north.service.hooks.forwarded_to([STUDY])} == {old.url, new.url}
     assert [Webhook(added.secret).verify(*call)["study_uid"] for call in new.calls] == [STUDY]
 
 
@@ -654,7 +654,7 @@ async def test_a_shared_ae_is_sent_again_only_what_has_failed(started, scp):
         await north.rules.retry("ward")
         assert await north.rest() == {"refused": 1}
         assert sorted(offered(scp)) == ["1.1", "1.2", "1.2"]
-        assert await north.service.decisions.forwarded_to([STUDY]) == ("AI (South)",)
+        assert await north.service.hooks.forwarded_to([STUDY]) == ("AI (South)",)
 
 
 async def test_a_shared_ae_is_named_while_it_still_receives_a_study(started, scp):
@@ -663,7 +663,7 @@ async def test_a_shared_ae_is_named_while_it_still_receives_a_study(started, scp
         await north.add(to="AI")
         await north.store(instance(1), instance(2))
         token, named = trio.lowlevel.current_trio_token(), []
-        forwarded_to = partial(north.service.decisions.forwarded_to, [STUDY])
+        forwarded_to = partial(north.service.hooks.forwarded_to, [STUDY])
 
         def wait_until_named(_data):
             if scp.got:
@@ -683,7 +683,7 @@ async def test_a_webhook_gets_signed_calls_and_nothing_shows_its_secrets(started
             hook.status = lambda: 302
             await north.store(changed(instance(1), AccessionNumber="A1"), instance(2))
             assert await north.rest() == {"waiting": 1}
-            assert await north.service.decisions.forwarded_to([STUDY]) == (hook.url,)
+            assert await north.service.hooks.forwarded_to([STUDY]) == (hook.url,)
             shown = repr(await north.rules.views("ward"))
             hook.status = lambda: 200
             await north.store(capture())

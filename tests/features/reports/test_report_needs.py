@@ -10,9 +10,8 @@ from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.reports.needs import NeedMark
 from meshpacs.features.reports.views import DraftView
 from meshpacs.node.core.home import Home
-from meshpacs.node.patients.person import patient_in
-from meshpacs.node.worklist.ordered_studies import OrderedStudy
 from meshpacs.operation.backup.restore import restore
+from meshpacs.query.order import ACCESSION
 from meshpacs.web.page.studies import studies, study_filters
 from meshpacs.web.users import User
 from tests.dataset.small_files import instance
@@ -69,15 +68,15 @@ async def test_an_imported_study_waits_with_an_order_a_question_or_a_draft(two, 
     assert await unread(person) == {"1.1"}
 
     async def orders():
-        return [OrderedStudy("", "A", patient_in({PATIENT_ID: ("4711",)}))]
+        return [{ACCESSION: ("A",), PATIENT_ID: ("4711",)}]
 
-    nord.service.arrival_gate.orders.in_worklist_folder = orders
-    nord.service.reports.needs.asked_about = lambda: ["1.3"]
+    nord.service.hooks.in_worklist_folder = orders
+    nord.service.hooks.asked_about = lambda: ["1.3"]
     await nord.service.reports.save_draft(DraftView("d", "1.4", "eva", "Begun"))
     assert (await listed(person))["1.4"] == "draft"
     address = (await person.post("/studies", {"report": "unread"})).headers["location"]
     assert b"1 study has a draft" in (await person.get(address)).body
-    nord.service.arrival_gate.orders.in_worklist_folder = None
+    nord.service.hooks.in_worklist_folder = None
     assert await unread(person) == {"1.1", "1.2", "1.3"}
 
 
@@ -167,5 +166,5 @@ async def test_a_study_is_not_ours_for_an_addition(two, tmp_path):
 async def test_the_list_loads_while_the_worklist_folder_hangs(two, tmp_path, monkeypatch):
     monkeypatch.setattr("meshpacs.features.reports.needs.CATCH_UP_S", 0)
     await imported(two[0], tmp_path / "a", old("1.2"))
-    two[0].service.arrival_gate.orders.in_worklist_folder = trio.sleep_forever
+    two[0].service.hooks.in_worklist_folder = trio.sleep_forever
     assert await unread(await browser(two[0].service, tmp_path / "web")) == {"1.1"}

@@ -22,7 +22,7 @@ async def test_a_browser_and_a_clinic_hear_each_other_until_one_leaves(tmp_path)
         place = await mesh.member("Sued", nord)
         for clinic in (nord, place):
             node, links = clinic.service.node, place.service.browser_relay
-            clinic.service.browser_relay.serve_viewer = serve
+            clinic.service.hooks.serve_viewer = serve
             assert links.find(node[:8]) == node
             async with links.connect(node, BROWSER, ICE) as connection:
                 await connection.send(b"hello")

@@ -103,7 +103,7 @@ async def write_draft(nord, *_):
 
 
 async def share(nord, *_):
-    nord.service.copies.pinned.append(lambda: [FIRST])
+    nord.service.hooks.pinned.append(lambda: [FIRST])
 
 
 async def receive_late(nord, *_):

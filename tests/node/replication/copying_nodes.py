@@ -18,9 +18,9 @@ from meshpacs.common.workers import Workers
 from meshpacs.mesh.engine_driver import Clock
 from meshpacs.mesh.replication.presence import ALWAYS, pack_hours
 from meshpacs.mesh.transport.pacing.pacer import CopyPacer
+from meshpacs.node.core.hooks import Hooks, StudyEvents
 from meshpacs.node.core.member_requests import MemberRequests
 from meshpacs.node.core.seen_states import SeenStates
-from meshpacs.node.core.study_events import StudyEvents
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.replication.copy_permission import OfferCheck
@@ -109,6 +109,7 @@ class CopyingNode(FetchNode):
             connections=self,
             engine_driver=SimpleNamespace(heard_s=lambda _: -inf),
             requests=MemberRequests(self.report_fault),
+            hooks=Hooks(),
             events=StudyEvents(),
             seen_states=SeenStates(),
             workers=Workers(),

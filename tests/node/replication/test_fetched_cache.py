@@ -153,7 +153,7 @@ async def test_a_cached_copy_stays_while_it_is_needed_or_cannot_be_confirmed(
         case "hold at the owner":
             anna.parts.server._rules = replace(anna.rules, is_held=lambda _: True)
         case "link":
-            carl.copying.pinned.append(lambda: [STUDY])
+            carl.context.hooks.pinned.append(lambda: [STUDY])
         case "being read":
             carl.context.events.being_read[STUDY] += 1
         case _:

@@ -55,7 +55,7 @@ async def test_messages_pass_until_the_clinic_ends_the_connection(place) -> None
     async def answer_once(side, address, _ice):
         await side.send(address.encode() + await side.receive())
 
-    node.browser_relay.serve_viewer = answer_once
+    node.hooks.serve_viewer = answer_once
     connected, answer = await _connect(app, node.node[:8], _says(bytes=b" hello"))
     assert connected == {"connected": True, "ice": []}
     assert answer == b"192.0.2.7 hello"
@@ -70,7 +70,7 @@ async def test_a_browser_that_breaks_the_protocol_is_disconnected(place, message
         with suppress(Unavailable):
             heard.append(await side.receive())
 
-    node.browser_relay.serve_viewer = listen
+    node.hooks.serve_viewer = listen
     assert len(await _connect(app, node.node[:8], _says(**message))) == 1
     assert not heard
 
@@ -86,7 +86,7 @@ async def test_a_node_that_is_no_meeting_place_connects_browsers_only_with_itsel
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         sued = await mesh.member("Sued", nord)
-        nord.service.browser_relay.serve_viewer = leave
+        nord.service.hooks.serve_viewer = leave
         writer = PageWriter(nord.service, callers_with_token(tmp_path, "viewer")[0])
         app = Starlette(routes=MeetingPlace(nord.service, writer, lambda: True).routes())
         assert await _connect(app, nord.service.node[:8]) == [{"connected": True, "ice": []}]

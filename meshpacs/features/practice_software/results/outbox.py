@@ -24,8 +24,8 @@ from meshpacs.features.practice_software.model.results import (
     ResultState,
     ResultView,
 )
+from meshpacs.node.core.hooks import SentResults
 from meshpacs.node.core.sqlite_store import SqliteStore
-from meshpacs.node.decisions.node_decisions import SentResults
 from meshpacs.node.worklist.placed_orders import PlacedOrder
 
 SCHEMA = """

@@ -17,7 +17,7 @@ from meshpacs.features.research.collections.collection_archive import Collection
 from meshpacs.features.research.collections.registry import Registry
 from meshpacs.features.research.collections.state import Offer
 from meshpacs.mesh.signed_notes.study_notes import Act, SignedNote
-from meshpacs.node.erasure.views import Laboratories
+from meshpacs.node.core.released_studies import Laboratories
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
 Sent = list[tuple[Offer, NodeId, bool]]

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from meshpacs.common.phrases import counted, naming, phrase
 from meshpacs.features.research.collections.views import OptOutView, OwnPartView
-from meshpacs.node.erasure.views import Laboratories
+from meshpacs.node.core.released_studies import Laboratories
 from meshpacs.node.erasure.wording import laboratory_findings
 
 

@@ -1,10 +1,24 @@
 """`ReleasedStudies`: tells erasures and retirements which copies laboratories have received."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Protocol
 
 from meshpacs.common.ids import NodeId
-from meshpacs.node.erasure.views import Laboratories
+from meshpacs.common.structs import Frozen
+
+
+class Laboratories(Frozen):
+    """The readers of collections that have pseudonymised copies of some studies."""
+
+    unconfirmed: tuple[str, ...] = ()
+    """Readers that got a copy from this node, and have not confirmed its deletion."""
+    unreachable: tuple[str, ...] = ()
+    """Readers that may have got a copy from a former owner. No member can withdraw such a copy."""
+
+    @classmethod
+    def union(cls, parts: Iterable["Laboratories"]) -> "Laboratories":
+        columns = zip(*((part.unconfirmed, part.unreachable) for part in parts), strict=True)
+        return cls(*(tuple(sorted(set().union(*column))) for column in columns))
 
 
 class ReleasedStudies(Protocol):
