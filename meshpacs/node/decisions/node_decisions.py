@@ -14,7 +14,6 @@ from meshpacs.common.home_layout import FOLLOWS, HOME_FILES, HomeFile
 from meshpacs.common.ids import Micros, NodeId
 from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker, logged
-from meshpacs.mesh.signed_notes.study_notes import AUTOMATIC, Act
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.hooks import RemovedStudy
 from meshpacs.node.core.study_changes import POLL_S
@@ -68,8 +67,6 @@ class NodeDecisions(Component):
         """Rows up to this time may be from a backup or a snapshot."""
         self._started_s = trio.current_time()
         self.worker = Worker("decisions", self._keep_up, POLL_S, delay_s=POLL_S)
-        self._exchange.on_new(set(Act) - set(AUTOMATIC), self._wake)
-        self._context.events.deleted.add(self._note_deleted)
 
     def follow(self, reconcile: Reconcile, file: HomeFile | None = None) -> None:
         """Have `reconcile` called. `file` is its store, if that can name patients."""
@@ -186,10 +183,7 @@ class NodeDecisions(Component):
             await self._run(probe, self._stores)
         return probe.named
 
-    async def _wake(self) -> None:
-        self.worker.wake()
-
-    async def _note_deleted(self, study: RemovedStudy) -> None:
+    async def note_deleted(self, study: RemovedStudy) -> None:
         with logged("decisions_not_applied"):
             await self.reconcile([study.uid])
 

@@ -51,10 +51,9 @@ class Compaction(Component):
         """The names of the databases whose new pages may still be in their logs."""
         self._retrieved_s = self._context.clock.wall_s()
         """The start counts as a retrieval, because earlier ones are not known."""
-        self._context.events.opened.add(self._note_retrieval)
         self.worker = Worker("compaction", self._compact_due, POLL_S, retry_s=Backoff(2.0, POLL_S))
 
-    async def _note_retrieval(self, _study_uid: str) -> None:
+    async def note_retrieval(self, _study_uid: str) -> None:
         self._retrieved_s = self._context.clock.wall_s()
 
     async def request(self) -> None:

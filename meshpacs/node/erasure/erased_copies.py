@@ -27,7 +27,6 @@ from meshpacs.mesh.protocol.engine import Engine
 from meshpacs.mesh.signed_notes import batches, erasure_steps
 from meshpacs.mesh.signed_notes.study_notes import (
     ALL_VERSIONS,
-    AUTOMATIC,
     ERASURES,
     STOPPABLE_S,
     WITHDRAWALS,
@@ -50,7 +49,6 @@ from meshpacs.node.erasure.undecided_copies import (
     is_patients_wish,
     withdrawn_results,
 )
-from meshpacs.node.outgoing.gate import Gate
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.signed_notes.exchange import NoteExchange
@@ -74,7 +72,6 @@ class ErasedCopies(Component):
     _fetcher: FetchManager
     _ownership: Ownership
     _hidden_copies: RestrictedCopies
-    _gate: Gate
     _returned: ReturnedStudies
     _kept_inside: Callable[[], Collection[str]]
 
@@ -95,10 +92,6 @@ class ErasedCopies(Component):
             Worker("erasure_hours", self._count_hour, HOUR_S, delay_s=HOUR_S),
             Worker("erasure_clock", self._correct_times, CLOCK_S),
         )
-        self._exchange.on_new(
-            set(Act) - {*AUTOMATIC, Act.CORRECT, Act.KEY, Act.PATIENT, Act.REMOVE}, self.apply
-        )
-        self._gate.pending.append(self._wait_hidden)
 
     def apply_soon(self) -> None:
         """Have the notes applied again, as an erased or restricted study has got an instance."""
@@ -162,7 +155,8 @@ class ErasedCopies(Component):
             self._context.revision.advance()
             self.apply_soon()
 
-    async def _wait_hidden(self, study_uid: str) -> None:
+    async def wait_hidden(self, study_uid: str) -> None:
+        """Wait until the instances that arrived after their erasure are hidden."""
         if self._changes.are_pending and self._has_erased_parts(study_uid):
             await self._arrivals.catch_up()
 

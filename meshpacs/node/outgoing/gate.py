@@ -201,7 +201,7 @@ class Gate:
         self.check_current = check_current
         """`AwaitedNotes.check`: raises while decisions about studies may be missing here."""
         self.pending: list[Callable[[str], Awaitable[None]]] = []
-        """Callbacks that wait until a feature has hidden a study's erased or rejected images."""
+        """Callbacks that wait until a study's erased or rejected images are hidden."""
         self._wait_for_key = wait_for_key
         """`LockedStudies.wait_for_key`: asks for the key of a locked study, and waits briefly."""
         self._ask_for_consent = ask_for_consent

@@ -108,7 +108,6 @@ class Rejections:
         self._may_reject: Callable[[str], bool] = lambda _title: False
         self._retry_s = 0.0
         self._changes = StudyChanges(context.executor, self._apply_due)
-        gate.pending.append(self._wait_applied)
         self.worker = Worker("rejections", self._changes.poll, POLL_S)
 
     def allow(self, may_reject: Callable[[str], bool]) -> None:
@@ -116,7 +115,8 @@ class Rejections:
         self._may_reject = may_reject
         self._retry_s = 0.0
 
-    async def _wait_applied(self, study_uid: str) -> None:
+    async def wait_applied(self, study_uid: str) -> None:
+        """Wait until the rejection notes about a study are applied to what has arrived."""
         if self._changes.are_pending:
             new = await self._context.executor.read(self._context.archive.new_key_objects)
             notes: list[KeyObject | _Rejection] = [*new, *self._known.values()]

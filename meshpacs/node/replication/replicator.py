@@ -31,7 +31,7 @@ from meshpacs.mesh.replication.policy import POLICY
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.checks import CHECK_S
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.core.hooks import RemovedStudy
+from meshpacs.node.core.hooks import RemovedStudy, StudyEvents
 from meshpacs.node.membership.membership import Membership
 from meshpacs.node.outgoing.member_source import MemberSources
 from meshpacs.node.readers.access import ReadAccess
@@ -144,15 +144,18 @@ class Replicator:
         """Held while a portable disk is written or read."""
         context.requests.serve_links(LinkPurpose.COPIES, self._serve_copies)
         context.requests.serve_links(LinkPurpose.BULK, self._serve_fetch)
-        context.events.used.add(self._note_used)
-        context.events.opened.add(self._note_opened)
-        context.events.deleted.add(self._note_deleted)
-        context.events.erased.add(self._note_erased)
-        context.events.restricted.add(self._note_restricted)
-        context.events.restored.add(self._note_restored)
         self.worker = Worker(
             "replication", self._run_while_on, 0, retry_s=Backoff(RESTART_S, RESTART_S)
         )
+
+    def listen(self, events: StudyEvents) -> None:
+        """Follow what happens to the studies here."""
+        events.used.add(self._note_used)
+        events.opened.add(self._note_opened)
+        events.deleted.add(self._note_deleted)
+        events.erased.add(self._note_erased)
+        events.restricted.add(self._note_restricted)
+        events.restored.add(self._note_restored)
 
     @property
     def parts(self) -> ReplicationParts | None:

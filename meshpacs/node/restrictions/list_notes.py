@@ -38,10 +38,6 @@ class ListNotes(Component):
         self._store = self._exchange.store
         self._lock = trio.Lock()
         self.worker = Worker("list_notes", self._update, UNTIL_WOKEN)
-        self._exchange.on_new({Act.LIST, Act.HANDOVER}, self._wake)
-
-    async def _wake(self) -> None:
-        self.worker.wake()
 
     async def _update(self) -> None:
         if not self._context.home.restored.exists():  # or the backup's lists would seem newest

@@ -72,10 +72,8 @@ class Objections(Component):
 
     def __post_init__(self) -> None:
         context = self._context
-        act = self.STUDY_ACT
         self._store = store = self._exchange.store
         self._patient_notes = PatientNotes(context, store, self.PATIENT_ACT)
-        self._exchange.on_new({self.PATIENT_ACT, act, Act.END, Act.ACCEPT}, self._apply_new)
         self._searched = f"searched for {self.PURPOSE}"
         """The key of the stored fact with the Patient IDs that all members were searched for."""
         self._told: set[str] = set()
@@ -219,7 +217,7 @@ class Objections(Component):
         async with self._publishing:
             await self._publish()
 
-    async def _apply_new(self) -> None:
+    async def apply_new(self) -> None:
         with logged("restrictions_not_published"):
             await self.catch_up()
 

@@ -131,6 +131,7 @@ class CopyingNode(FetchNode):
             state=state,
             times=self.times,
         )
+        self.copying.listen(self.context.events)
         ownership = self.rules.ownership
         self.sources.may_copy = OfferCheck(self.context, access, ownership, state).may_copy
         self.sources.gate.rules = (ExcludedStudies(self.context, ownership, state).withheld,)
