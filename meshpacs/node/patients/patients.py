@@ -46,7 +46,7 @@ from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.mixed_studies import is_mixed
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME, moment_of
 from meshpacs.query.query import NamedPatient, Query, Status
-from meshpacs.query.same_person import Demographics, Ids, Reason, compare
+from meshpacs.query.same_person import Demographics, Ids, Patient, alike_names, compare
 
 KNOWN_S = 60.0
 """Seconds for which a study's patient is cached, in case this node misses a decision."""
@@ -167,9 +167,16 @@ class Patients(Component):
         ]
 
     async def check_unused(
-        self, patient: StudyPatient, accession: str = "", *, in_worklist: bool = False
+        self,
+        patient: StudyPatient,
+        accession: str = "",
+        *,
+        in_worklist: bool = False,
+        replaced: StudyPatient | None = None,
     ) -> None:
         """Check that this clinic has not given the Patient ID or accession number to somebody else.
+
+        `replaced` is the former patient of the worklist entry that is being changed.
 
         Raises:
             InUse: this archive has one of them only for other people; or, `in_worklist`, the
@@ -187,7 +194,9 @@ class Patients(Component):
                 if known and not any(compare(own, other).is_id_confirmed for other in known):
                     raise InUse(what, "Check it, and the name and birth date.")
         entries = await self.scheduled() if in_worklist and own.number else ()
-        scheduled = (patient_in(entry.record) for entry in entries)
+        scheduled = [replace(patient_in(entry.record), issuer="") for entry in entries]
+        if replaced and (replaced := replace(replaced, issuer="")) in scheduled:
+            scheduled.remove(replaced)
         reasons = [
             compare(own, other, Ids.LINKED) for other in scheduled if other.number == own.number
         ]
@@ -506,24 +515,25 @@ class Patients(Component):
         return tuple(study_uid_of(m) for m in found.matches if patient_id_in(m.record) in wanted)
 
     async def similar(self, patient_name: str, birth_date: str) -> tuple[PatientView, ...]:
-        """Patients with a similar name and this birth date, for a user to judge.
+        """Stored and scheduled patients with this birth date and a similar family or given name.
 
-        This clinic's patients come first.
+        A user must judge them. This clinic's patients come first, the most similar at the top.
         """
         if not patient_name.strip("^= ") or not re.fullmatch(r"[0-9]{8}", birth_date):
             return ()
         sought = StudyPatient("", self.issuer(), patient_name, birth_date)
         named = await self.name([sought])
         found = await self.search(replace(_query((BIRTH_DATE, (birth_date,))), named=named))
-        namesakes = (
-            match
-            for match in found.matches
-            if compare(sought, patient_in(match.record), Ids.LINKED)
-            in (Reason.EQUAL, Reason.SPELLING, Reason.UNIDENTIFIED)
-        )
-        views = patient_views(namesakes, self.links)
+
+        def likeness(other: Patient) -> int:
+            is_namesake = compare(sought, other, Ids.LINKED).is_consistent and other.patient_name
+            is_born_then = other.birth_date == birth_date
+            return 3 if is_namesake and is_born_then else alike_names(sought, other)
+
+        matches = *found.matches, *await self.scheduled()
+        views = patient_views((m for m in matches if likeness(patient_in(m.record))), self.links)
         own = self.issuer()
-        return tuple(sorted(views, key=lambda view: view.issuer != own))
+        return tuple(sorted(views, key=lambda view: (view.issuer != own, -likeness(view.patient))))
 
     def with_issuer(self, patient_id: PatientId) -> PatientId:
         issuer = patient_id.issuer or self.issuer()

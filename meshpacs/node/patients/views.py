@@ -134,6 +134,10 @@ class PatientView(Frozen):
     studies: int
 
     @property
+    def patient(self) -> StudyPatient:
+        return StudyPatient(self.number, self.issuer, self.patient_name, self.birth_date)
+
+    @property
     def patient_id(self) -> PatientId:
         return PatientId(self.number, self.issuer)
 

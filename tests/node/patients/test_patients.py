@@ -280,14 +280,15 @@ def test_a_damaged_file_of_links_is_reported(tmp_path):
         PatientLinks(tmp_path / "patients.json").all()
 
 
-async def test_people_with_the_same_name_and_birth_date_are_suggested(tmp_path):
+async def test_people_with_the_birth_date_and_a_similar_name_are_suggested(tmp_path):
     there, here = study("1.2", "K-8", "SUED", **ANNA), study("1.1", issuer="NORD", **ANNA)
     namesake = study(
         "1.3", "5", "NORD", PatientName="Muster^Annabelle", PatientBirthDate="19700101"
     )
-    found = patients(tmp_path, there, here, namesake)
+    stranger = study("1.4", "6", "NORD", PatientName="Fremd^Karl", PatientBirthDate="19700101")
+    found = patients(tmp_path, there, namesake, stranger, here)
     suggested = await found.similar("MUSTER^ANNA", "19700101")
-    assert [view.issuer for view in suggested] == ["NORD", "SUED"]
+    assert [view.number for view in suggested] == [patient_in(here.record).number, "5", "K-8"]
     assert await found.similar("", "19700101") == ()
     assert await found.similar("Muster^Anna", "1970") == ()
 

@@ -177,6 +177,26 @@ async def test_a_differing_name_or_birth_date_is_saved_only_after_a_warning(
     assert (await person.post("/scheduled/new", FORM | typed | {"anyway": "on"})).status == 303
 
 
+async def test_two_people_are_scheduled_under_one_id_only_after_a_warning(nord, tmp_path):
+    person = await browser(nord.service, tmp_path)
+    nora = FORM | {"patient_id": "5000", "family": "Neu", "given": "Nora"}
+    otto = nora | {"family": "Alt", "given": "Otto", "birth_date": "1944-04-04"}
+
+    async def warning(entry, form):
+        reply = await person.post(f"/scheduled/{entry}", form, accept="application/json")
+        return "" if reply.status == 303 else reply.json["what"]
+
+    assert not await warning("new", otto)
+    entry = read_entries(nord.home)[0].file.stem
+    shown = (await person.get(f"/scheduled/{entry}")).body.decode()
+    judged = {"_judged": re.search('name="_judged" value="([^"]*)"', shown)[1]}
+    assert not await warning(entry, nora | judged)  # an entry does not contradict itself
+    assert not await warning("new", nora)
+    assert "Another patient in the worklist" in await warning("new", otto)
+    assert "Another patient in the worklist" in await warning(entry, otto | judged)
+    assert not await warning("new", otto | {"anyway": "on"})
+
+
 async def test_capitals_and_an_omitted_birth_date_get_no_warning(nord, tmp_path):
     person = await browser(nord.service, tmp_path)
     typed = FORM | {"family": "MUSTER", "birth_date": ""}

@@ -318,9 +318,12 @@ class ScheduledViews(Views):
         return done(request, f"/scheduled?day={_iso_day(entry.date)}", "scheduled.saved")
 
     async def _check_patient(self, entry: Entry, old: Step | None, texts: Texts) -> None:
-        """Raise `Doubt` if the archive contradicts an entry's patient."""
+        """Raise `Doubt` if the archive or another entry contradicts an entry's patient."""
+        former = entry_of(old).patient if old else None
         try:
-            await self._node.patients.check_unused(entry.patient, entry.accession)
+            await self._node.patients.check_unused(
+                entry.patient, entry.accession, in_worklist=True, replaced=former
+            )
         except InUse as in_use:
             warning = in_use.what
         else:
