@@ -11,7 +11,9 @@ from typing import NamedTuple
 
 from meshpacs.archive.index.added_series import IS_RECEIVED
 from meshpacs.archive.index.conditions import Condition
+from meshpacs.archive.index.former_names import FormerName, former_names
 from meshpacs.archive.index.instance_header import unpack
+from meshpacs.archive.index.stored_corrections import unpack_correction
 from meshpacs.common.ids import NodeId
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import Frozen
@@ -39,13 +41,16 @@ class IndexedPatient(NamedTuple):
     """0 if the birth date is missing or invalid."""
     name: str
     patient_id: str
+    former_names: tuple[FormerName, ...] = ()
 
     def described_by(self, record: Record) -> "IndexedPatient":
         """This row with the patient of a record."""
+        name = stripped_text(record, PATIENT_NAME)
         return self._replace(
             birth_day=birth_day(stripped_text(record, BIRTH_DATE)) or 0,
-            name=stripped_text(record, PATIENT_NAME),
+            name=name,
             patient_id=stripped_text(record, PATIENT_ID),
+            former_names=self.former_names if name == self.name else (),
         )
 
 
@@ -172,10 +177,15 @@ def indexed_patients(
     tests += [] if changed_after is None else [("changed > ?", changed_after)]
     found = []
     for test, value in tests:
-        select = f"SELECT study, study_uid, birth_date, record FROM studies WHERE {test}"  # noqa: S608
-        for row, uid, day, packed in con.execute(select, (value,)):
+        select = (
+            "SELECT study, study_uid, birth_date, record, (SELECT correction FROM corrections c"  # noqa: S608
+            f" WHERE c.study_uid = studies.study_uid AND applies) FROM studies WHERE {test}"
+        )
+        for row, uid, day, packed, correction in con.execute(select, (value,)):
             record = unpack(packed)
             name = stripped_text(record, PATIENT_NAME)
             number = stripped_text(record, PATIENT_ID)
-            found.append(IndexedPatient(row, uid, day if isinstance(day, int) else 0, name, number))
+            born = day if isinstance(day, int) else 0
+            former = former_names(unpack_correction(correction), name) if correction else ()
+            found.append(IndexedPatient(row, uid, born, name, number, former))
     return found

@@ -75,6 +75,10 @@ async def _none(*_: object, **__: object) -> tuple[()]:
     return ()
 
 
+async def _no_names(_study_uids: Collection[str]) -> Mapping[str, Sequence[str]]:
+    return {}
+
+
 class _PatientSearch(Mutable):
     """A search for the patient of a study, for whose result several requests may wait."""
 
@@ -102,6 +106,8 @@ class Patients(Component):
     """Returns the names with which queries get these patients' studies from separate practices."""
     granted: Callable[[Collection[StudyPatient]], tuple[NamedPatient, ...]] = lambda _patients: ()
     """Like `name`, but only for the patients whom this clinic has named already."""
+    former_names: Callable[[Collection[str]], Awaitable[Mapping[str, Sequence[str]]]] = _no_names
+    """`PatientNaming.former_names`."""
     has_separate_practices: Callable[[], bool] = lambda: True
     """Returns whether some member limits which clinics may read its studies."""
     strangers_among: Callable[[Collection[StudyPatient]], Awaitable[Collection[StudyPatient]]] = (
@@ -289,7 +295,8 @@ class Patients(Component):
         """The people with every name in their studies here, and in those that staff have linked.
 
         A link keeps the names that it was made with. One that no study here has any more was
-        replaced by a correction, and may be a stranger's.
+        replaced by a correction, and may be a stranger's. Only if this clinic has changed nothing
+        but the family name in its own study, the former name is still the person's.
         """
         numbers = tuple(
             {patient_id.number for person in people for patient_id in person.numbers} - {""}
@@ -299,10 +306,17 @@ class Patients(Component):
             query = _query((PATIENT_ID, numbers[at : at + MAX_VALUES_PER_KEY]))
             for match in (await self.search(query, local_only=True)).matches:
                 here.setdefault(patient_id_in(match.record).number, []).append(match)
+        former = await self.former_names([study_uid_of(m) for some in here.values() for m in some])
 
         def with_names(person: Person) -> Person:
             studies = [m for patient_id in person.numbers for m in here.get(patient_id.number, ())]
-            stored = [patient_in(study.record) for study in studies if person.has(study)]
+            theirs = list(filter(person.has, studies))
+            stored = [patient_in(study.record) for study in theirs]
+            stored += (
+                replace(patient_in(study.record), patient_name=name)
+                for study in theirs
+                for name in former.get(study_uid_of(study), ())
+            )
             ids = {patient_id_in(study.record) for study in studies}
             linked = (patient for patient in person.described[1:] if patient.patient_id not in ids)
             others = dict.fromkeys(
