@@ -186,7 +186,7 @@ async def _studies_of_patient(
     if with_priors and (priors := await _relabelled_priors(association, patient_id, asked_issuer)):
         patients = _selected(association, priors.matches) | patients
         found = [*found, *priors.matches]
-        answer = priors
+        answer = priors if priors.result.report else answer  # only the mesh tells what is missing
     doubt = ""
     if issuer == association.issuer and await _omits_own_images(
         association, patient_id, patients, outside
@@ -236,14 +236,17 @@ async def _relabelled_priors(
     with as_status(association.calling_title):
         matched = await association.node_service.local_matches.of_ids([patient_id])
         sought = await association.node_service.local_labels.prior_ids(patient_id, matched)
-    if sought is None or sought.is_secret:
-        return None
+        if sought is None:
+            return None
+        labels = association.node_service.local_labels
+        own = await labels.own_studies(sought.ids) if sought.is_secret else None
     key = PATIENT_ID, tuple(sorted({prior_id.number for prior_id in sought.ids}))
-    answer = await _find_matches(association, key, named=sought.named, local_only=False)
+    answer = await _find_matches(association, key, named=sought.named, local_only=sought.is_secret)
     priors = [
         match
         for match in answer.matches
-        if await _is_prior(association, match, patient_id, issuer, matched)
+        if (own is None or study_uid_of(match) in own)
+        and await _is_prior(association, match, patient_id, issuer, matched)
     ]
     return replace(answer, matches=priors)
 

@@ -14,13 +14,21 @@ from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, replace
-from meshpacs.dataset.attributes import Record
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, Record
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.local_ids.local_matches import LocalMatches, Matched
 from meshpacs.node.local_ids.local_patients import LocalPatients
+from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
-from meshpacs.node.patients.person import Person, patient_in, record_of, study_uid_of
+from meshpacs.node.patients.person import (
+    PERSON_TAGS,
+    Person,
+    patient_id_in,
+    patient_in,
+    record_of,
+    study_uid_of,
+)
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.node.worklist.ordered_studies import OrderedStudies
@@ -28,7 +36,7 @@ from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query.merge import Match
 from meshpacs.query.mixed_studies import are_one_patient, patient_of
 from meshpacs.query.order import moment_of
-from meshpacs.query.query import NamedPatient
+from meshpacs.query.query import NamedPatient, Query
 from meshpacs.query.same_person import Demographics, Ids, Reason, compare, contradicts
 from meshpacs.transcoding.relabelling import Label
 
@@ -76,6 +84,7 @@ class LocalLabels(Component):
     _naming: PatientNaming
     _practice: PracticeStore
     _orders: OrderedStudies
+    _ownership: Ownership
 
     async def prior_ids(self, number: str, matched: Matched) -> PriorIds | None:
         """The IDs of the local patient with this one; None if no priors are to be sought.
@@ -102,6 +111,26 @@ class LocalLabels(Component):
             [patient for person in people for patient in person.described]
         )
         return PriorIds((*ids, *matches), named)
+
+    async def own_studies(self, ids: Collection[PatientId]) -> dict[str, PatientId]:
+        """The studies here with these IDs that this clinic owns, each with its ID.
+
+        Of a secret patient's priors, a workstation gets only these: its retrieval of a copy would
+        ask that study's owner.
+        """
+        key = PATIENT_ID, tuple(sorted({patient_id.number for patient_id in ids}))
+        query = Query(Level.STUDY, (key,), tuple(sorted({*PERSON_TAGS, STUDY_INSTANCE_UID})))
+        found = await self._patients.search(query, local_only=True)
+
+        def read() -> dict[str, PatientId]:
+            return {
+                study_uid_of(study): patient_id_in(study.record)
+                for study in found.matches
+                if patient_id_in(study.record) in ids
+                and self._context.node in self._ownership.known_owners(study_uid_of(study))
+            }
+
+        return await self._context.executor.read(read)
 
     async def of_match(self, match: Match, matched: Matched) -> Label | None:
         """The label for a patient or study with `PERSON_TAGS`; None if it keeps its own values."""

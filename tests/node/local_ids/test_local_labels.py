@@ -35,6 +35,7 @@ pytestmark = pytest.mark.expensive
 
 OWN, PRIOR = "1.1", "1.2"
 THERE = {"PatientID": "K-8", "PatientName": "Roth^Eva", "StudyDate": today()}
+BORN_1940 = {"PatientBirthDate": "19400101"}
 CAPTURE = {"SOPClassUID": "1.2.840.10008.5.1.4.1.1.7", "Modality": "OT", "SeriesInstanceUID": "1.9"}
 
 
@@ -214,6 +215,41 @@ async def test_priors_and_attachments_have_an_issuer_only_if_the_own_images_do(c
 async def test_the_confirmed_ids_of_a_restricted_patient_are_not_asked_for(clinics):
     await clinics.nord.service.restrictions.restrict("7")
     assert len(await clinics.find("PatientID=7")) == 1
+
+
+@pytest.mark.parametrize("lacks_consent", [False, True])
+async def test_a_secret_patient_keeps_our_own_cd_and_no_query_tells_of_it(
+    clinics, monkeypatch, lacks_consent
+):
+    service = clinics.nord.service
+    hospital = {"PatientID": "H-1", "IssuerOfPatientID": "HOSPITAL", "PatientName": "Roth^Eva"}
+    await send(clinics.nord, image("1.5", **hospital))
+    await service.match_decisions.decide(OWN, "1.5", "dora", same=True)
+    await clinics.ids_in_prior()  # Sued's prior is here, but is not ours
+    if lacks_consent:
+        await service.change_settings({"readers.consent": "opt-in"})
+    else:
+        await service.restrictions.restrict("7")
+    sent, ask = [], clinics.nord.context.engine_driver.ask
+
+    async def noting(pending, *args):
+        sent.append(pending.query)
+        await ask(pending, *args)
+
+    monkeypatch.setattr(clinics.nord.context.engine_driver, "ask", noting)
+    (row,) = await clinics.find("PatientID=7", "NumberOfPatientRelatedStudies", level=Level.PATIENT)
+    assert first_text(row, tag_of("NumberOfPatientRelatedStudies")) == "2"
+    await send(clinics.nord, image("1.6", **hospital | {"PatientName": "Fremd^Karl"} | BORN_1940))
+    for level in (Level.STUDY, Level.SERIES, Level.IMAGE):
+        for more in ((), ("IssuerOfPatientID=NORD",), ("PatientName=Müller^Eva",)):
+            keys = "PatientID=7", "StudyInstanceUID", *more
+            rows = await clinics.find(*keys, level=level, root=STUDY_ROOT_FIND)
+            studies = sorted(first_text(row, tag_of("StudyInstanceUID")) for row in rows)
+            assert (studies, {patient_in(row).number for row in rows}) == ([OWN, "1.5"], {"7"})
+    found = await clinics.get("PatientID=7", level=Level.PATIENT)
+    assert {(e.StudyInstanceUID, e.PatientID) for e in found} == {(OWN, "7"), ("1.5", "7")}
+    assert sent
+    assert not [word for word in ("H-1", "HOSPITAL", "K-8", "Eva") if word in str(sent)]
 
 
 async def test_a_relabelled_image_and_a_capture_belong_to_the_owner(clinics):
