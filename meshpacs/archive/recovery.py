@@ -14,7 +14,7 @@ minutes for millions of them, so a node does it while it serves.
 | a blob in `fetched/` without a row | removed: other members have it, and it may be a part of a selection |
 | a blob whose bytes are not what its name says, or a file of another kind | moved to `damaged/` |
 | a row whose blob is missing or of another size | removed from the index and listed as lost, unless the bucket has it |
-| the index missing or damaged | moved to `damaged/` and rebuilt from all blobs and the `OwnerRecord` |
+| the index missing or damaged | moved to `damaged/` and rebuilt from all blobs and the `OwnerRecord`; a blob's modification time is its arrival |
 
 A blob of the right size is verified only when it is read: hashing a whole archive would take hours.
 """  # noqa: E501  # a table
@@ -30,7 +30,13 @@ from meshpacs.archive.deletion import remove_lost_content
 from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName, BlobStore
 from meshpacs.archive.index.database import IndexDatabase, IndexTransaction
 from meshpacs.archive.index.reader import find_content, is_uploaded
-from meshpacs.archive.index.writer import StoreOutcome, WrittenInstance, add_instance, has_size
+from meshpacs.archive.index.writer import (
+    StoreOutcome,
+    WrittenInstance,
+    add_instance,
+    date_back,
+    has_size,
+)
 from meshpacs.archive.scrub_cursor import count_damage
 from meshpacs.archive.writers.instance_writer import AnnouncedInstance, scan_file
 from meshpacs.archive.writers.staging import stage_folder
@@ -467,6 +473,8 @@ def _recover(storage: Storage, names: Sequence[BlobName], report: RepairReport) 
                     blobs.move_to_damaged(blobs.path(name))
                 else:
                     add_instance(tx, blobs, written, is_rebuild=report.index_rebuilt)
+                    if report.index_rebuilt:
+                        date_back(tx, written, _modified_ns(blobs.path(name)) // 1000)
         return added
 
     added = storage.index.write(add)

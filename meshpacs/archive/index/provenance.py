@@ -2,35 +2,50 @@
 
 Nothing in an instance says that. So a study is compared with those that this clinic has lately
 received right after their examination, whose institutions and issuers are taken for its own.
+
+One such study vouches for another fresh one, since a new modality or name must count at once. It
+does not vouch for old studies: it may be yesterday's CD. An old study's institution says nothing if
+it has come with a migration, because a former archive has the practice's former names.
+
+Doubt makes a study this clinic's. Its Patient ID then means two people, which staff are asked about
+and a retrieval refuses. The other error would hide a patient's history, and send another's as hers.
 """
 
 import json
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
-from datetime import UTC, datetime
+from collections.abc import Collection
 
 from meshpacs.archive.index.instance_header import unpack
 from meshpacs.archive.index.patient_studies import INSTITUTION
-from meshpacs.common.ids import SECOND
+from meshpacs.archive.index.undecided import UNIX_EPOCH_DAY
+from meshpacs.common.ids import HOUR_S, SECOND, Micros
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, Record, stripped_text
+from meshpacs.dataset.dates import DAY_US
 
 SAMPLED_STUDIES = 1_000
 """The newest studies, including copies, that show what is usual at this clinic."""
 
 ENOUGH_STUDIES = 20
-"""The number of examinations from which a value that none of them has counts as foreign."""
+"""The number of examinations that show what is usual, or that make a value usual."""
+
+MIGRATED_PATIENTS = 20
+"""Old studies of this many patients within an hour are a migration. A CD has one patient."""
 
 FRESH_DAYS = 2
 """Days between a study's date and its arrival, up to which it may have been made here."""
 
 _ARRIVALS = (
-    "SELECT study_uid, patient_id, study_date, t.record, s.record, i.arrived_us"
+    "SELECT {columns}"
     " FROM (SELECT * FROM studies WHERE {condition} ORDER BY study DESC LIMIT {limit}) t"
     " JOIN series s ON s.series = (SELECT min(series) FROM series WHERE study = t.study)"
     " JOIN instances i"
     " ON i.instance = (SELECT min(instance) FROM instances WHERE series = s.series) WHERE i.own"
+)
+_IS_FRESH = (
+    f"(typeof(study_date) = 'integer'"
+    f" AND {UNIX_EPOCH_DAY} + arrived_us / {DAY_US} - study_date <= {FRESH_DAYS})"
 )
 
 
@@ -44,6 +59,8 @@ class Arrival(Frozen):
     institution: str
     is_fresh: bool
     """Whether it has arrived within `FRESH_DAYS` of its date."""
+    arrived_us: Micros
+    row: int
 
 
 def arrival_of(con: sqlite3.Connection, study_uid: str) -> Arrival | None:
@@ -57,18 +74,41 @@ def outside_studies(con: sqlite3.Connection, number: str, own_issuer: str) -> se
     fresh = [arrival for arrival in sample if arrival.is_fresh]
     of_others = [arrival for arrival in fresh if arrival.number != number]
 
-    def usual(value_of: Callable[[Arrival], str]) -> set[str]:
-        if len(of_others) >= ENOUGH_STUDIES:
-            return set(map(value_of, of_others))
-        return _most_common(list(map(value_of, fresh or sample)))
+    has_enough = len(of_others) >= ENOUGH_STUDIES
+    examinations = of_others if has_enough else fresh or sample
+    institutions = Counter(arrival.institution.casefold() for arrival in examinations)
+    issuers = Counter(arrival.issuer for arrival in examinations)
 
-    institutions = usual(lambda arrival: arrival.institution.casefold()) | {""}
-    issuers = usual(lambda arrival: arrival.issuer) | {"", own_issuer}
-    return {
-        arrival.study_uid
-        for arrival in _arrivals(con, "patient_id = ?", number)
-        if arrival.institution.casefold() not in institutions or arrival.issuer not in issuers
-    }
+    def is_usual(value: str, counts: Counter[str], arrival: Arrival) -> bool:
+        needed = 1 if arrival.is_fresh and has_enough else ENOUGH_STUDIES
+        return not value or counts[value] >= min(needed, max(counts.values(), default=1))
+
+    def is_outside(arrival: Arrival) -> bool:
+        if arrival.issuer != own_issuer and not is_usual(arrival.issuer, issuers, arrival):
+            return True
+        if is_usual(arrival.institution.casefold(), institutions, arrival):
+            return False
+        return arrival.is_fresh or not _is_migrated(con, arrival)
+
+    arrivals = _arrivals(con, "patient_id = ?", number)
+    return {arrival.study_uid for arrival in arrivals if is_outside(arrival)}
+
+
+def _is_migrated(con: sqlite3.Connection, arrival: Arrival) -> bool:
+    """Whether old studies of many patients have arrived within an hour of a study.
+
+    Rows are in the order of arrival, so only its neighbours are read.
+    """
+    select = _ARRIVALS.format(
+        columns="count(DISTINCT patient_id)",
+        condition=f"study BETWEEN ?1 - {SAMPLED_STUDIES} AND ?1 + {SAMPLED_STUDIES}",
+        limit=-1,
+    )
+    (patients,) = con.execute(
+        f"{select} AND NOT {_IS_FRESH} AND abs(arrived_us - ?2) <= ?3",
+        (arrival.row, arrival.arrived_us, HOUR_S * SECOND),
+    ).fetchone()
+    return int(patients) >= MIGRATED_PATIENTS
 
 
 def patients_with_ids(con: sqlite3.Connection, numbers: Collection[str]) -> list[Record]:
@@ -81,24 +121,18 @@ def patients_with_ids(con: sqlite3.Connection, numbers: Collection[str]) -> list
     return [unpack(record) for (record,) in rows]
 
 
-def _most_common(values: Sequence[str]) -> set[str]:
-    counts = Counter(values)
-    most = max(counts.values(), default=0)
-    return {value for value, count in counts.items() if count == most}
-
-
 def _arrivals(con: sqlite3.Connection, condition: str, *values: str) -> list[Arrival]:
-    rows = con.execute(_ARRIVALS.format(condition=condition, limit=SAMPLED_STUDIES), values)
-    found = []
-    for study_uid, number, day, study, series, arrived_us in rows:
-        arrived = datetime.fromtimestamp(arrived_us // SECOND, UTC).toordinal()
-        found.append(
-            Arrival(
-                study_uid=study_uid,
-                number=number or "",
-                issuer=stripped_text(unpack(study), ISSUER_OF_PATIENT_ID),
-                institution=stripped_text(unpack(series), INSTITUTION),
-                is_fresh=isinstance(day, int) and arrived - day <= FRESH_DAYS,
-            )
+    columns = f"t.study, study_uid, patient_id, t.record, s.record, arrived_us, {_IS_FRESH}"
+    select = _ARRIVALS.format(columns=columns, condition=condition, limit=SAMPLED_STUDIES)
+    return [
+        Arrival(
+            study_uid=uid,
+            number=number or "",
+            issuer=stripped_text(unpack(study), ISSUER_OF_PATIENT_ID),
+            institution=stripped_text(unpack(series), INSTITUTION),
+            is_fresh=bool(is_fresh),
+            arrived_us=arrived_us,
+            row=row,
         )
-    return found
+        for row, uid, number, study, series, arrived_us, is_fresh in con.execute(select, values)
+    ]

@@ -292,6 +292,19 @@ def note_received(tx: IndexTransaction, sop_uid: str, at_us: Micros) -> None:
         )
 
 
+def date_back(tx: IndexTransaction, written: WrittenInstance, stored_us: Micros) -> None:
+    """Give an instance that is indexed again the time at which its file was stored.
+
+    Otherwise all studies would seem to have arrived at once, and long after their examination.
+    """
+    for table in ("instances", "conflicts"):
+        tx.con.execute(  # 0 means erased
+            f"UPDATE {table} SET arrived_us = min(arrived_us, max(?, 1)) WHERE sop_uid = ?"  # noqa: S608
+            " AND content IN (SELECT content FROM contents WHERE root = ?)",
+            (stored_us, written.header.sop_uid, written.content.root),
+        )
+
+
 def note_copied(tx: IndexTransaction, study_uid: str, sop_uids: Iterable[str]) -> None:
     """Note that received instances of a study have turned out to be another member's."""
     rows = [(sop_uid,) for sop_uid in sop_uids]

@@ -18,7 +18,7 @@ from meshpacs.archive.erased_instances import ErasedInstances
 from meshpacs.archive.files.blob_store import BlobName, RemoteBlob
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.reader import find_content
-from meshpacs.archive.index.writer import WrittenInstance, add_content_row, add_row
+from meshpacs.archive.index.writer import WrittenInstance, add_content_row, add_row, date_back
 from meshpacs.archive.recovery import examine_blob
 from meshpacs.archive.s3.bucket import Bucket, ObjectLost
 from meshpacs.archive.s3.encryption import ObjectId
@@ -26,7 +26,7 @@ from meshpacs.archive.s3.threads import S3Threads
 from meshpacs.archive.s3.transfers import UNWANTED, note_unwanted
 from meshpacs.common.disk import ObjectUnavailable, disk_fault
 from meshpacs.common.errors import Refused
-from meshpacs.common.ids import Digest
+from meshpacs.common.ids import SECOND, Digest
 
 BATCH = 128
 
@@ -59,12 +59,14 @@ def compare_bucket(
             listing.executemany("INSERT OR REPLACE INTO objects VALUES (?, ?, ?, ?)", objects)
             # In the order of arrival, so that of two versions the same one is active as before.
             rows = listing.execute(
-                "SELECT root, syntax, size_bytes FROM objects ORDER BY uploaded_s"
+                "SELECT root, syntax, size_bytes, uploaded_s FROM objects ORDER BY uploaded_s"
             )
             hidden_roots = {root for name in hidden.names() for root in hidden.files(name)}
             while batch := rows.fetchmany(BATCH):
-                sizes = {ObjectId(root, syntax): size for root, syntax, size in batch}
-                _add_objects(storage, bucket, workers, sizes, hidden_roots, on_found)
+                listed = {
+                    ObjectId(root, syntax): (size, at_s) for root, syntax, size, at_s in batch
+                }
+                _add_objects(storage, bucket, workers, listed, hidden_roots, on_found)
                 yield
             for names in _uploaded(storage):
                 query = "SELECT 1 FROM objects WHERE root = ? AND syntax = ?"
@@ -95,20 +97,21 @@ def _add_objects(
     storage: Storage,
     bucket: Bucket,
     workers: S3Threads,
-    sizes: dict[ObjectId, int],
+    listed: dict[ObjectId, tuple[int, float]],
     hidden_roots: set[Digest],
     on_found: Callable[[str], None],
 ) -> None:
-    """Bring the index up to date with a batch of the bucket's objects, given with their sizes."""
+    """Bring the index up to date with a batch of the bucket's objects, by size and upload time."""
     with storage.index.reading() as con:
-        known = {content: find_content(con, *content) for content in sizes}
+        known = {content: find_content(con, *content) for content in listed}
     resized = []
     hidden = []
     new = []
     for content, found in known.items():
         if found:
             # It may have been uploaded again since a backup, with other file meta information.
-            is_resized = found.offset + found.content.size_bytes != sizes[content]
+            size, _ = listed[content]
+            is_resized = found.offset + found.content.size_bytes != size
             if is_resized and (written := _examine(storage, bucket, content)):
                 resized.append((written.offset, found.number))
         elif content.root in hidden_roots:
@@ -133,6 +136,8 @@ def _add_objects(
             if row := add_content_row(tx, written):
                 tx.con.execute("DELETE FROM local_files WHERE content = ?", (row,))
                 add_row(tx, written.header, row, own=written.own, came_from=written.came_from)
+                _, uploaded_s = listed[content]
+                date_back(tx, written, int(uploaded_s * SECOND))
 
     if hidden or resized or instances:
         storage.index.write(add)
