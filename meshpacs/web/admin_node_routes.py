@@ -116,6 +116,8 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
         result = await find_text(
             node.finder, search, query, scope, local_only=local, budget_us=budget_us
         )
+        if not (result.matches or result.truncated):
+            await search.check_empty_result()
         shared = SharedIds(typed.queries, node.patients.person)
         shared.add(result.matches)
         found = query_json(result, with_dicom_json=body.dicom_json)
@@ -125,8 +127,12 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
     query = search.query
     shared = SharedIds([query], node.patients.person)
 
+    is_empty = True
+
     async def selected(found: QueryResult) -> Json:
+        nonlocal is_empty
         matches = await search.listed(found.matches)
+        is_empty = is_empty and not matches
         shared.add(matches)
         return query_json(replace(found, matches=matches), with_dicom_json=body.dicom_json)
 
@@ -138,13 +144,17 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
             while (page := await pages.next()) is not None:
                 last = await selected(page)
                 await send({"event": "matches", "matches": last["matches"]})
-        return about | last | {"matches": []} | _ids_json(search, shared)
-    async with node.finder.find(
-        query, scope, local_only=local, budget_us=budget_us, names_patient=True
-    ) as finding:
-        async for progress in finding:
-            await send({"event": "progress", **to_json(progress)})
-        return about | await selected(await finding.result()) | _ids_json(search, shared)
+        last |= {"matches": []}
+    else:
+        async with node.finder.find(
+            query, scope, local_only=local, budget_us=budget_us, names_patient=True
+        ) as finding:
+            async for progress in finding:
+                await send({"event": "progress", **to_json(progress)})
+            last = await selected(await finding.result())
+    if is_empty and not last.get("truncated"):
+        await search.check_empty_result()
+    return about | last | _ids_json(search, shared)
 
 
 def _clinic_issuer_json(node: WholeNode, query: Query) -> Json:

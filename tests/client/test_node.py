@@ -182,8 +182,9 @@ async def test_a_patient_id_means_our_patient_and_warns_if_it_is_still_shared(me
 
     for numbers in ("7", ["7", "8"]):
         with pytest.warns(SharedIdWarning, match="The Patient ID 7 belongs to more") as warned:
-            found = await call(script, {"PatientID": numbers, "IssuerOfPatientID": ""})
+            found = await call(script, {"PatientID": numbers, "IssuerOfPatientID": "?*"})
         assert (len(found), found.gaps, warned[0].filename) == (3, (), __file__)
+    assert names(await call(node.find, PatientID="7", IssuerOfPatientID="")) == ["Muster^Eva"] * 2
 
 
 async def test_each_id_of_a_list_means_our_patient_if_we_have_one(mesh):

@@ -23,6 +23,7 @@ from meshpacs.dicom.scp.accepted_association import (
     incomplete_comment,
 )
 from meshpacs.dicom.scp.c_find import (
+    OTHER_NAME,
     has_default_issuer,
     has_outside_issuer,
     search,
@@ -175,7 +176,8 @@ async def _studies_of_patient(
     answer = await _find_patient(association, PatientId(patient_id, issuer))
     found = [match for match in answer.matches if issuer in ("", _issuer(match.record))]
     outside = [] if asked_issuer else await _of_outside_issuers(association, patient_id)
-    if issuer == association.issuer:
+    with_strangers = [*found, *outside] if issuer == association.issuer else []
+    if with_strangers:
         found = await _without_strangers(association, found)
         outside = await _without_strangers(association, outside)
     found = found or outside
@@ -196,6 +198,7 @@ async def _studies_of_patient(
         doubt = OTHER_ISSUER
     gap = await association.gap_comment(answer.result.report)
     if not found:
+        await _check_none_left_out(association, with_strangers)
         _check_none_exist(answer, gap)
         if not asked_issuer and await _is_another_clinics_id(association, patient_id):
             doubt = OTHER_ISSUER
@@ -203,6 +206,15 @@ async def _studies_of_patient(
         doubt = "LOST STUDIES MAY MATCH"
     doubt = doubt or gap
     return FoundStudies(tuple(patients), patients, doubt, _incomplete(association, answer, found))
+
+
+async def _check_none_left_out(association: AcceptedAssociation, studies: list[Match]) -> None:
+    """Raise `RetrievalFailed` if one of the studies that were left out may be the patient's."""
+    local_patients = association.node_service.local_patients
+    strangers = await local_patients.strangers_among({patient_in(m.record) for m in studies})
+    with as_status(association.calling_title):
+        if strangers and await local_patients.has_open_question(strangers):
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OTHER_NAME)
 
 
 def _check_none_exist(answer: _Answer, gap: str) -> None:

@@ -8,6 +8,7 @@ matches are then judged, so that wildcards and lists need no rule of their own.
 from collections.abc import Callable, Collection, Iterable, Sequence
 from enum import Enum, auto
 
+from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, asdict, replace
@@ -98,6 +99,25 @@ class IdSearch(Component):
         await self.learn(match.record for match in found)
         return tuple(match for match in found if self.has(match.record))
 
+    async def lacks_own_study(self) -> bool:
+        """Whether an order has kept a match off the list that may be its patient's after all.
+
+        A search that lists nothing else must then fail, since "no priors" may be untrue.
+        """
+        if self._listed is not Listed.PATIENT or not self.strangers:
+            return False
+        strangers = {patient: self._meant_instead[patient] for patient in self.strangers}
+        return await self._local_patients.has_open_question(strangers)
+
+    async def check_empty_result(self) -> None:
+        """Raise `Unavailable` if a search that has listed nothing `lacks_own_study`."""
+        if await self.lacks_own_study():
+            raise Unavailable(
+                "A study with this Patient ID has another name than the order, and is not listed.",
+                "It may be the patient's, under an alias. Staff decide that under To do on the "
+                "web page. A search by name finds the study.",
+            )
+
     def _is_stranger(self, record: Record) -> bool:
         """A search that also names somebody else than this clinic's patient has no strangers."""
         if not (self._meant_instead and self._is_found_by_id and self._is_found_by_id(record)):
@@ -118,14 +138,14 @@ class IdSearches(Component):
         query: Query,
         selects: Predicate | None = None,
         *,
-        tells_issuers_apart: bool = False,
         is_typed: bool = False,
         listed: Listed = Listed.PATIENT,
     ) -> IdSearch:
         """The search for a query with DICOM keys, whose matches must also pass `selects`.
 
-        A query that names a study has no strangers. A client that `tells_issuers_apart`, as one
-        with the issuer among its keys does, lacks only those that have this clinic's issuer.
+        A query that names a study has no strangers. One with a value for the issuer lacks only
+        those that have this clinic's issuer. An empty key asks for nobody else: many viewers
+        request the issuer, and still hang whatever they get.
         `is_typed` says that a user has typed the query, and not a program.
         """
         keys = dict(query.keys)
@@ -147,7 +167,7 @@ class IdSearches(Component):
         is_found_by_id: Predicate | None = _always
         if any(exact_values(query, tag) for tag in _NAMING_A_STUDY):
             is_found_by_id = None
-        elif tells_issuers_apart or ISSUER_OF_PATIENT_ID in keys:
+        elif not universal(keys.get(ISSUER_OF_PATIENT_ID, ())):
             is_found_by_id = has_own_issuer
         return IdSearch(
             (with_person_tags(_with_ids(query, later)),),

@@ -7,15 +7,24 @@ An ID means the patient of its orders and worklist entries. Without any, it mean
 its studies here, except those whose studies all name another institution or issuer. Today's
 examination is not preferred to earlier ones, because its ID may be the mistyped one. Whoever has
 the ID, and is clearly none of these people, is a *stranger*. An ID that means nobody has none.
+
+Under another member's issuer, an equal ID is mere chance. So there the doubt is reversed: such a
+patient is a stranger unless she is linked, or probably the same person and no placeholder.
+
+An order may leave out a study with this clinic's own issuer. That is the patient's own under an
+emergency alias, or somebody else's under a mistyped ID, and the data look alike. Sending the wrong
+images costs more, so the study stays out. But it is an `OrderQuestion` for staff, and until they
+have answered, a search or retrieval that finds nothing else fails.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import combinations
 
 from meshpacs.archive.index.patient_studies import FirstImage
 from meshpacs.common.errors import MeshError
-from meshpacs.common.structs import Component, replace
+from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import Component, Frozen, replace
 from meshpacs.dataset.attributes import (
     PATIENT_ID,
     Level,
@@ -45,16 +54,32 @@ from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare
 
 
+class OrderQuestion(Frozen):
+    """A patient with studies here under this clinic's ID, whom an order makes a stranger."""
+
+    study_uid: str
+    """The newest of these studies."""
+    patient: StudyPatient
+    ordered: StudyPatient
+    """Without an issuer, so that an order and its worklist entry ask the same question."""
+
+
 class LocalPatients(Component):
     _context: NodeContext
     _links: PatientLinks
     _finder: Finder
     _ownership: Ownership
     _orders: OrderedStudies
+    _is_dismissed: Callable[[OrderQuestion], bool]
 
     @property
     def _own_issuer(self) -> str:
         return self._context.config.config.issuer
+
+    def _is_members(self, patient: StudyPatient) -> bool:
+        """Whether a patient has the issuer of another member, which this clinic does not share."""
+        issuer = patient.issuer
+        return issuer not in ("", self._own_issuer) and issuer in self._context.issuers().values()
 
     async def with_id(self, number: str) -> list[Person]:
         """This clinic's patients with an ID, the newest first: of its studies, or else ordered.
@@ -85,8 +110,67 @@ class LocalPatients(Component):
             for number, found in self._contested(patients, here).items():
                 its_orders = [order for order in orders if order.patient.number == number]
                 meant = await self._meant(number, await self._studies_with(number), its_orders)
-                strangers |= {patient: meant for patient in found if _is_stranger(patient, meant)}
+                strangers |= {
+                    patient: meant
+                    for patient in found
+                    if _is_stranger(patient, meant, is_members=self._is_members(patient))
+                }
         return strangers
+
+    async def has_open_question(self, strangers: Mapping[StudyPatient, Sequence[Person]]) -> bool:
+        """Whether one of `strangers_among` may be an ordered patient under another name."""
+        undecided = [
+            patient
+            for patient, meant in strangers.items()
+            if not (self._is_members(patient) or any(person.rejects(patient) for person in meant))
+        ]
+        if not undecided:
+            return False
+        orders = await self._orders.with_ids({patient.number for patient in undecided})
+        asked = {question.patient: question for question in await self._questions(orders)}
+        # The studies of a clinic that shares this one's issuer need not be here.
+        ours = {PatientId(order.patient.number, self._own_issuer) for order in orders}
+        return any(
+            not self._is_dismissed(asked[patient])
+            if patient in asked
+            else patient.issuer and patient.patient_id in ours
+            for patient in undecided
+        )
+
+    async def open_questions(self) -> list[OrderQuestion]:
+        """The questions of all orders that staff have not answered. No other clinic is asked."""
+        questions = await self._questions(await self._orders.all())
+        return [question for question in questions if not self._is_dismissed(question)]
+
+    async def _questions(self, orders: Iterable[OrderedStudy]) -> list[OrderQuestion]:
+        questions: dict[StudyPatient, OrderQuestion] = {}
+        contradicted = await self._context.executor.read(self._contradicted, orders)
+        for number, its_orders in contradicted.items():
+            studies = await self._studies_with(number)
+            meant = await self._meant(number, studies, its_orders)
+            ordered = min((replace(order.patient, issuer="") for order in its_orders), key=str)
+            issuers = {self._own_issuer, *(order.patient.issuer for order in its_orders)}
+            for study in studies:
+                patient = patient_in(study.record)
+                is_rejected = any(person.rejects(patient) for person in meant)
+                if patient.issuer in issuers and not is_rejected and _is_stranger(patient, meant):
+                    question = OrderQuestion(study_uid_of(study), patient, ordered)
+                    questions.setdefault(patient, question)
+        return list(questions.values())
+
+    def _contradicted(self, orders: Iterable[OrderedStudy]) -> dict[str, list[OrderedStudy]]:
+        """The orders of each ID under which the archive has somebody else. For a worker thread."""
+        by_id: dict[str, list[OrderedStudy]] = {}
+        for order in orders:
+            by_id.setdefault(order.patient.number, []).append(order)
+        return {
+            patient.number: by_id[patient.number]
+            for patient in map(patient_in, self._context.archive.patients_with_ids(by_id))
+            for order in by_id.get(patient.number, ())
+            if not _has_same_values(order.patient, patient)
+            and not self._is_members(patient)
+            and compare(order.patient, patient, Ids.LINKED).is_other
+        }
 
     def _contested(
         self, patients: Iterable[StudyPatient], here: Iterable[StudyPatient]
@@ -97,8 +181,13 @@ class LocalPatients(Component):
             known.setdefault(patient.number, set()).add((patient.patient_name, patient.birth_date))
         contested: dict[str, list[StudyPatient]] = {}
         for patient in patients:
-            others = known.get(patient.number, set()) - {(patient.patient_name, patient.birth_date)}
-            if others or self._links.rejections_of(patient):
+            names = known.get(patient.number, set())
+            others = names - {(patient.patient_name, patient.birth_date)}
+            if (
+                others
+                or (names and self._is_members(patient) and is_unidentified(patient))
+                or self._links.rejections_of(patient)
+            ):
                 contested.setdefault(patient.number, []).append(patient)
         return contested
 
@@ -202,15 +291,25 @@ def _is_for_one_of(study: Match, orders: Iterable[OrderedStudy]) -> bool:
     )
 
 
-def _is_stranger(patient: StudyPatient, meant: Sequence[Person]) -> bool:
-    """Whether a patient with these people's ID is clearly none of them.
+def _has_same_values(one: StudyPatient, other: StudyPatient) -> bool:
+    return (one.patient_name, one.birth_date) == (other.patient_name, other.birth_date)
+
+
+def _is_stranger(
+    patient: StudyPatient, meant: Sequence[Person], *, is_members: bool = False
+) -> bool:
+    """Whether a patient with these people's ID is none of them; see the module's docstring.
 
     A placeholder could be anybody, so it counts only if the ID means nobody with a name.
     """
     if not meant or any(person.patient == patient for person in meant):
         return False
     for person in [one for one in meant if not is_unidentified(one.patient)] or meant:
-        is_other = compare(person.patient, patient, Ids.LINKED).is_other
-        if (person.is_linked_with(patient) or not is_other) and not person.rejects(patient):
+        reason = compare(person.patient, patient, Ids.LINKED)
+        if is_members:
+            may_be_same = reason.is_probable and not is_unidentified(patient)
+        else:
+            may_be_same = not reason.is_other
+        if (may_be_same or person.is_linked_with(patient)) and not person.rejects(patient):
             return False
     return True

@@ -62,6 +62,10 @@ class OrderedStudies(Component):
         )
         return [*own, *others]
 
+    async def all(self) -> list[OrderedStudy]:
+        """The studies of all worklist entries and orders."""
+        return await self.in_worklist() + _not_cancelled(await self._practice.orders.standing())
+
     async def with_ids(self, numbers: Collection[str]) -> list[OrderedStudy]:
         """The studies of the worklist entries and orders that have one of these Patient IDs."""
         entries = [entry for entry in await self.in_worklist() if entry.patient.number in numbers]

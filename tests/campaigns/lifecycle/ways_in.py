@@ -28,6 +28,9 @@ from tests.web.known_callers import callers_with_token
 
 REGISTRY = FakeAeRegistry(RemoteAe("ARCHIVE", "*"), RemoteAe("VIEWER", "*", local_ids=True))
 
+LEFT_OUT_BY_ORDER = "has another name than the order"
+"""A search fails with this instead of listing nothing, which the other ways must then do."""
+
 
 class Answers(NamedTuple):
     """The Study Instance UIDs that a Patient ID finds."""
@@ -103,11 +106,15 @@ async def _qido(clinic: Clinic, number: str) -> set[str]:
     callers, token = callers_with_token(folder, TokenRole.STAFF)
     app = dicomweb_app(clinic.service, callers)
     _, body = await clinic.request(app, token, "GET", f"/dicomweb/studies?PatientID={number}")
+    if LEFT_OUT_BY_ORDER in body.decode():
+        return set()
     return {row["0020000D"]["Value"][0] for row in json.loads(body)}
 
 
 async def _api(clinic: Clinic, body: dict[str, object]) -> set[str]:
     found = await clinic.api("/v1/find", body)
+    if LEFT_OUT_BY_ORDER in found.get("what", ""):
+        return set()
     return {row["attributes"]["StudyInstanceUID"] for row in found["matches"]}
 
 

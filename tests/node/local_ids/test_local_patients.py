@@ -16,6 +16,7 @@ from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, first_text
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dicom.ae_registry import RemoteAe, add_ae
 from meshpacs.dicom.scp import retrieved_studies
+from meshpacs.dicom.scp.sub_operations import RetrievalFailed
 from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.node.local_ids.id_search import Listed
 from meshpacs.node.patients.person import study_uid_of
@@ -68,7 +69,8 @@ async def test_c_find_and_qido_leave_out_strangers_unless_the_query_asks_for_the
     expected = {
         "PatientID=7": "1.1 1.3",
         "PatientID=7&PatientName=*": "1.1 1.3",
-        "PatientID=7&IssuerOfPatientID=": "1.1 1.2 1.3",
+        "PatientID=7&IssuerOfPatientID=": "1.1 1.3",
+        "PatientID=7&IssuerOfPatientID=*": "1.1 1.3",
         "PatientID=7&IssuerOfPatientID=SUED": "1.2 1.3",
         "PatientID=7&PatientBirthDate=19550505": "1.2",
         "PatientID=7&StudyInstanceUID=1.2": "1.2",
@@ -97,8 +99,10 @@ async def test_c_find_and_qido_leave_out_strangers_unless_the_query_asks_for_the
                 by_c_find = {first_text(row, STUDY_INSTANCE_UID) for row in rows}
                 by_qido = uids((await web.get(f"/studies?{query}", "*/*")).json())
                 assert by_c_find == by_qido == {*studies.split()}, query
-            answer = await web.get("/studies?PatientID=7&includefield=00100021", "*/*")
-            assert uids(answer.json()) == await listed(nord, "PatientID=7") == {"1.1", "1.2", "1.3"}
+            for field in ("00100021", "all"):
+                answer = await web.get(f"/studies?PatientID=7&includefield={field}", "*/*")
+                assert uids(answer.json()) == {"1.1", "1.3"}
+            assert await listed(nord, "PatientID=7") == {"1.1", "1.2", "1.3"}
 
 
 @pytest.mark.parametrize("cd", [HOSPITAL, {"IssuerOfPatientID": "HOSPITAL"}])
@@ -123,7 +127,8 @@ async def test_an_id_means_the_scheduled_patient_before_any_study(tmp_path):
         assert await retrieved(nord, KURT.patient_id) == {"1.1"}
         save_entry(nord.home, KURT, "")
         assert await by_keys(nord, f"PatientID={KURT.patient_id}") == set()
-        assert await retrieved(nord, KURT.patient_id) == set()
+        with pytest.raises(RetrievalFailed):
+            await retrieved(nord, KURT.patient_id)
 
 
 async def test_todays_examination_does_not_take_the_id_of_a_migrated_patient(tmp_path):

@@ -81,8 +81,6 @@ class SearchRequest(Frozen):
     offset: int
     selector: Selector
     """A further filter on the matches of `query`, for fuzzy names or by Patient ID."""
-    includes_issuer: bool = False
-    """Whether `includefield` names the Issuer of Patient ID, so the client tells issuers apart."""
 
 
 def read_search(
@@ -147,7 +145,6 @@ def read_search(
         min(_number(options, "limit", MAX_WEB_MATCHES), MAX_WEB_MATCHES),
         offset,
         _NameSelector(selects),
-        includes_issuer=any(attributes.ISSUER_OF_PATIENT_ID in _field(field) for field in fields),
     )
 
 

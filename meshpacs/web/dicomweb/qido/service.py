@@ -42,15 +42,16 @@ async def search(level: Level, node: Served, request: Request) -> Response:
         if name in request.path_params
     }
     asked = read_search(level, path, request.query_params.multi_items())
+    id_search = None
     # A collection has only pseudonyms, and a patient's root has its own filter.
     if isinstance(node, WholeNode) and person_in(request) is None:
-        id_search = await node.id_searches.by_keys(
-            asked.query, asked.selector.has, tells_issuers_apart=asked.includes_issuer
-        )
+        id_search = await node.id_searches.by_keys(asked.query, asked.selector.has)
         asked = replace(asked, query=id_search.query, selector=id_search)
     answer = await _find_page(node, request, asked)
     if answer is None:
         return Response(status_code=503)  # the client has left, so nobody reads this
+    if id_search and not answer.total and answer.after is None:
+        await id_search.check_empty_result()
     warnings = []
     remaining = answer.total - asked.offset - len(answer.matches)
     if answer.after is not None:

@@ -254,10 +254,12 @@ class Studies(Views):
         user = self._user(request)
         states = await ReportStates.read(node, node.reports, search.filters.report)
         strangers = 0
+        lacks_own_study = False
         if fault is None:
             typed = await self._prepared(search, states, ours=search.filters.ours)
             found = await search_own_archive(node.finder, typed, search.order)
             strangers = len(typed.strangers)
+            lacks_own_study = await typed.lacks_own_study()
         if addressed:
             self._note_last(request, search)
         usual = sorted(await node.finder.modalities() | self._listed_modalities)
@@ -283,6 +285,7 @@ class Studies(Views):
             needs_names=node.naming.is_needed,
             has_issuer=bool(node.patients.own_issuer),
             strangers=strangers,
+            lacks_own_study=lacks_own_study,
             **await self._listed(
                 texts_of(request), search, found, states, over=search.filters.here
             ),
@@ -309,6 +312,7 @@ class Studies(Views):
                     texts_of(request), search, found, states, over=found.ended
                 )
                 listed |= {"strangers": len(typed.strangers), "kept": kept}
+                listed["lacks_own_study"] = await typed.lacks_own_study()
                 listed["has_unsought_priors"] = typed.has_unsought_priors
                 parts = {
                     part: self._writer.write(request, f"study_{part}.html", **listed)

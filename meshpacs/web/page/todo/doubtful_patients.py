@@ -12,6 +12,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.node.corrections.dismissals import key_of
 from meshpacs.node.patients.person import are_twins, patient_in
+from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.service import NodeService
 from meshpacs.query.mixed_studies import Decision, patient_of
 from meshpacs.query.name_likeness import Likeness, compare_parts, likeness
@@ -34,6 +35,8 @@ class Doubt(Frozen):
     study_uids: tuple[str, ...]
     """One study, or the newest one of each of two patients with one Patient ID."""
     may_be_same: bool = False
+    ordered: StudyPatient | None = None
+    """The patient of an order with the study's Patient ID, if the doubt is about that."""
 
 
 def mixed_studies(node: NodeService) -> list[Doubt]:
@@ -71,6 +74,14 @@ def doubtful_patients(node: NodeService) -> Iterator[Doubt]:
             if all(uids) and uids[0] != uids[1]:
                 may_be_same = not compare(one, other, Ids.ONE_ISSUER).is_other
                 yield Doubt(key_of(uids, one, other), uids, may_be_same)
+
+
+async def contradicted_orders(node: NodeService) -> list[Doubt]:
+    """The studies that an order for another name keeps from the workstations."""
+    return [
+        Doubt(key_of(question), (question.study_uid,), ordered=question.ordered)
+        for question in await node.local_patients.open_questions()
+    ]
 
 
 def studies_with_changed_patient(node: NodeService) -> list[Doubt]:

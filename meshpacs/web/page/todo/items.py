@@ -17,6 +17,7 @@ from meshpacs.node.worklist.refused_messages import RefusedMessage
 from meshpacs.web.page.settings.modalities import count_unapproved
 from meshpacs.web.page.todo.doubtful_patients import (
     Doubt,
+    contradicted_orders,
     doubtful_patients,
     mixed_studies,
     studies_with_changed_patient,
@@ -45,6 +46,14 @@ class Doubts(Frozen):
 
     They are one item, since they may be those of many years.
     """
+    with_order: Sequence[Doubt]
+    """The studies whose Patient ID has an order for another name."""
+
+    @property
+    def only_with_order(self) -> list[Doubt]:
+        """Once the ordered patient is examined, `shared_ids` asks the same question."""
+        asked = {uid for doubt in self.shared_ids for uid in doubt.study_uids}
+        return [doubt for doubt in self.with_order if asked.isdisjoint(doubt.study_uids)]
 
     @property
     def backlog_key(self) -> str:
@@ -52,7 +61,7 @@ class Doubts(Frozen):
 
     @property
     def all(self) -> list[Doubt]:
-        return [*self.mixed, *self.changed, *self.shared_ids, *self.backlog]
+        return [*self.mixed, *self.changed, *self.shared_ids, *self.backlog, *self.with_order]
 
 
 class Items(Frozen, kw_only=True):
@@ -76,7 +85,7 @@ class Items(Frozen, kw_only=True):
         doubts = self.doubts
         listed = (
             doubts.mixed, doubts.changed, doubts.shared_ids, doubts.backlog[:1], self.disputes,
-            self.proposals, self.refused, self.results,
+            doubts.only_with_order, self.proposals, self.refused, self.results,
             self.conflicts, self.rejections, self.forwarding, self.problems,
         )  # fmt: skip
         return sum(map(len, listed)) + sum(self.in_other_views.values())
@@ -85,6 +94,10 @@ class Items(Frozen, kw_only=True):
         """The doubts that the item with this key stands for; none if it has changed or is gone."""
         if key == self.doubts.backlog_key:
             return list(self.doubts.backlog)
+        for doubt in self.doubts.shared_ids:
+            if doubt.key == key:
+                same = (o for o in self.doubts.with_order if o.study_uids[0] in doubt.study_uids)
+                return [doubt, *same]
         disputes = (Doubt(dispute.key, (dispute.study_uid,)) for dispute in self.disputes)
         return [doubt for doubt in (*self.doubts.all, *disputes) if doubt.key == key]
 
@@ -93,7 +106,7 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
     """What waits for staff, or for administrators."""
     practice = await waiting.waiting(node, node.practice_software.hl7_senders)
     items = Items(
-        doubts=await node.context.executor.read(_doubts, node),
+        doubts=await node.context.executor.read(_doubts, node, await contradicted_orders(node)),
         disputes=await node.corrections.disputes(),
         proposals=practice.proposals,
         refused=practice.refused,
@@ -122,7 +135,7 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
     )
 
 
-def _doubts(node: WholeNode) -> Doubts:
+def _doubts(node: WholeNode, with_order: Sequence[Doubt]) -> Doubts:
     """For a worker thread."""
     dismissals = node.corrections.dismissals
     mixed = mixed_studies(node)
@@ -140,6 +153,7 @@ def _doubts(node: WholeNode) -> Doubts:
         changed=[doubt for doubt in single if len(doubt.study_uids) == 1],
         shared_ids=[doubt for doubt in single if len(doubt.study_uids) == 2],
         backlog=[doubt for doubt in reversed(others) if old.issuperset(doubt.study_uids)],
+        with_order=with_order,
     )
 
 

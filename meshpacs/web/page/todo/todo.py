@@ -85,7 +85,7 @@ class ToDoViews(Views):
         """For each study that a shown item names, one row for each of its patients."""
         names = self._node.names()
         doubts = items.doubts
-        lists = doubts.mixed, doubts.changed, doubts.shared_ids, doubts.backlog
+        lists = doubts.mixed, doubts.changed, doubts.shared_ids, doubts.backlog, doubts.with_order
         uids = {
             *(uid for some in lists for doubt in some[:SHOWN] for uid in doubt.study_uids),
             *(dispute.study_uid for dispute in items.disputes[:SHOWN]),
