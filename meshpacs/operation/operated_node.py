@@ -66,15 +66,23 @@ class OperatedNode(NodeService):
                 archive, paths, issuer=added_issuer, screen=old_homes.screen, intercept=intercept
             )
 
+            withheld = set[str]()
+
+            async def find_withheld() -> None:
+                arrived = {uid: study for (study, _), uid in source.tally.samples.items()}
+                studies, hidden = await self.erased_copies.withheld_among(arrived)
+                withheld.update(studies, (arrived[uid] for uid in hidden))
+
             def completed(summary: ImportSummary) -> ImportSummary:
                 return replace(
                     summary,
                     restricted=old_homes.restricted,
                     opted_out=old_homes.opted_out,
                     foreign_studies=foreign_ids.found,
+                    withheld_studies=tuple(sorted(withheld)),
                 )
 
-            importing = RunningImport(source, completed)
+            importing = RunningImport(source, completed, find_withheld)
             try:
                 yield importing
                 with logged("corrections_stopped"):

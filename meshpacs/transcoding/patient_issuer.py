@@ -16,6 +16,7 @@ from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
     PATIENT_NAME,
+    STUDY_INSTANCE_UID,
 )
 from meshpacs.dataset.character_sets import charset
 from meshpacs.dataset.encoding import character_set_terms, write_element
@@ -27,7 +28,9 @@ INSTITUTION = 0x0008_0080
 BIRTH_DATE = 0x0010_0030
 SEX = 0x0010_0040
 
-READ = frozenset({INSTITUTION, PATIENT_NAME, PATIENT_ID, ISSUER_OF_PATIENT_ID, BIRTH_DATE})
+READ = frozenset(
+    {INSTITUTION, PATIENT_NAME, PATIENT_ID, ISSUER_OF_PATIENT_ID, BIRTH_DATE, STUDY_INSTANCE_UID}
+)
 
 ISSUER_CHARACTERS = 64
 """Maximum length of an Issuer of Patient ID (VR LO)."""
@@ -50,6 +53,8 @@ class FilePatient(Frozen):
     issuer: str
     name: str
     birth_date: str
+    study_uid: str = ""
+    """Set only without a Patient ID: nothing else then identifies the patient."""
 
 
 class PatientHead(Frozen):
@@ -105,11 +110,12 @@ def read_patient(head: bytes, *, whole: bool, default: str) -> PatientHead | Non
     place = None
     try:
         for element in reader.elements():
-            if element.kind is Kind.CUT and element.tag <= SEX and not whole:
+            last = SEX if found[PATIENT_ID] else STUDY_INSTANCE_UID
+            if element.kind is Kind.CUT and element.tag <= last and not whole:
                 return None
             if place is None and element.tag >= ISSUER_OF_PATIENT_ID:
                 place = at, reader.at if element.tag == ISSUER_OF_PATIENT_ID else at
-            if element.tag > SEX:
+            if element.tag > last:
                 break
             if element.tag == CHARACTER_SET:
                 decoder = charset(character_set_terms(bytes(element.value)), default)
@@ -126,9 +132,8 @@ def read_patient(head: bytes, *, whole: bool, default: str) -> PatientHead | Non
             raise
         return None
     start, end = place or (at, at)
-    patient = FilePatient(
-        found[PATIENT_ID], found[ISSUER_OF_PATIENT_ID], found[PATIENT_NAME], found[BIRTH_DATE]
-    )
+    tags = PATIENT_ID, ISSUER_OF_PATIENT_ID, PATIENT_NAME, BIRTH_DATE, STUDY_INSTANCE_UID
+    patient = FilePatient(*(found[tag] for tag in tags))
     return PatientHead(
         patient, found[INSTITUTION], meta.offset + start, meta.offset + end, meta.transfer_syntax
     )

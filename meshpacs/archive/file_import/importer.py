@@ -5,7 +5,15 @@ thread stores a group of files with one commit. Every file has an outcome. An im
 between two files, and importing the same files again changes nothing.
 """
 
-from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Generator,
+    Iterable,
+    Iterator,
+    Sequence,
+)
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -20,13 +28,16 @@ from meshpacs.archive.writers.instance_writer import InstanceWriter
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import MeshError, Reason, Refused, Unavailable
 from meshpacs.common.ids import Digest
-from meshpacs.common.structs import Frozen, Mutable
+from meshpacs.common.structs import Frozen, Mutable, field
 
 WORKERS = 4
 """The number of threads of one import.
 
 On two busy cores 4 were 1.5 to 2 times as fast as 1, and 8 no faster than 4 (measured).
 """
+
+SAMPLED_SERIES = 100_000
+"""Series of one import for which the node can tell whether they are withheld."""
 
 GROUP_FILES = 16
 GROUP_BYTES = 4 * 1024 * 1024
@@ -96,6 +107,8 @@ class ImportCounts(Mutable):
     left_out: int = 0
     bytes: int = 0
     """Size of the files stored."""
+    samples: dict[tuple[str, str], str] = field(default_factory=dict)
+    """By study and series, the SOP Instance UID of the last file, up to `SAMPLED_SERIES`."""
 
     def add(self, outcome: ImportedFile) -> None:
         self.seen += 1
@@ -105,6 +118,8 @@ class ImportCounts(Mutable):
             self.left_out += 1
         if outcome.taken is ImportStatus.STORED:
             self.bytes += outcome.size_bytes
+        if (result := outcome.result) and len(self.samples) < SAMPLED_SERIES:
+            self.samples[result.study_uid, result.entry.series_uid] = result.entry.sop_uid
 
 
 class Importer:
@@ -308,9 +323,13 @@ class RunningImport:
     """An import that runs in worker threads, group by group, for a trio task."""
 
     def __init__(
-        self, source: Importer, completed: Callable[[ImportSummary], ImportSummary]
+        self,
+        source: Importer,
+        completed: Callable[[ImportSummary], ImportSummary],
+        on_finished: Callable[[], Awaitable[None]],
     ) -> None:
         """The import starts when it is iterated. `completed` adds what only the node knows."""
+        self._on_finished = on_finished
         self._source = source
         self._completed = completed
         self._groups: Generator[Sequence[ImportedFile]] | None = None
@@ -336,6 +355,7 @@ class RunningImport:
             self._groups = self._source.groups()
         group = await trio.to_thread.run_sync(next, self._groups, None)
         if group is None:
+            await self._on_finished()
             self._finished = True
             raise StopAsyncIteration
         return [outcome_of(imported) for imported in group]

@@ -59,3 +59,5 @@ class ImportSummary(Frozen):
     """Restricted patients that were taken over from old homes; None if there was no old home."""
     opted_out: int = 0
     foreign_studies: tuple[ForeignStudy, ...] = ()
+    withheld_studies: tuple[str, ...] = ()
+    """Studies with imported images that nobody sees, because they were erased before."""

@@ -221,6 +221,7 @@ def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, N
     client = Client(home)
     counts = dict.fromkeys(COUNTS, 0)
     foreign: list[Json] = []
+    withheld = set[str]()
     with FilePacker(paths, home.folder) as packer:
         for found in packer:
             if not isinstance(found, Package):
@@ -235,13 +236,15 @@ def _send_files(home: Home, paths: list[Path], issuer: str) -> Generator[Json, N
                     else:
                         counts = {key: counts[key] + event.get(key, 0) for key in COUNTS}
                         foreign += event.get("foreign_studies", ())
+                        withheld.update(event.get("withheld_studies", ()))
             except Refused as refusal:
                 counts["seen"] += 1
                 counts["refused"] += 1
                 reason = f"{refusal.what} {refusal.mend}".strip()
                 event = {"name": found.names[0], "taken": "refused", "reason": reason}
                 yield {"event": "file", **event, "size_bytes": 0}
-    yield {"event": "imported", **counts, "finished": True, "foreign_studies": foreign}
+    studies = {"foreign_studies": foreign, "withheld_studies": sorted(withheld)}
+    yield {"event": "imported", **counts, "finished": True, **studies}
 
 
 def _batch_route(issuer: str, foreign: list[Json]) -> str:
@@ -324,7 +327,16 @@ def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
         )
         if summary[key]
     ]
-    yield Line(", ".join(parts) + ".", "yellow" if not_stored else "green")
+    withheld = summary.get("withheld_studies", ())
+    yield Line(", ".join(parts) + ".", "yellow" if not_stored or withheld else "green")
+    if withheld:
+        yield Line(
+            "The images of these studies are withheld, because they were erased before: nobody "
+            "sees them. If they belong here, use `meshpacs erase STUDY_UID --keep`, or --stop if "
+            "only a part was erased:",
+            "yellow",
+        )
+        yield from listed(withheld)
     for medium in summary.get("incomplete_media", ()):
         yield Line(f"{medium['name']}: {medium['reason']}", "yellow")
     if summary.get("awaits_start"):

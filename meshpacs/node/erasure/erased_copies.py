@@ -160,6 +160,22 @@ class ErasedCopies(Component):
         if self._changes.are_pending and self._has_erased_parts(study_uid):
             await self._arrivals.catch_up()
 
+    async def withheld_among(self, arrived: Mapping[str, str]) -> tuple[set[str], set[str]]:
+        """Which of the instances that have just arrived nobody sees; `arrived` has their studies.
+
+        Returns the studies that are withheld until an administrator decides, and the instances
+        that the erasure of a part has hidden again.
+        """
+        read = self._context.executor.read
+        studies = set(arrived.values())
+        hidden = set[str]()
+        for study_uid in filter(self._has_erased_parts, studies):
+            await self.wait_hidden(study_uid)
+            uids = {uid for uid, its_study in arrived.items() if its_study == study_uid}
+            shown = await read(self._context.archive.entries_of, study_uid, uids)
+            hidden |= uids - {entry.sop_uid for entry in shown}
+        return studies & await read(self._returned.withheld), hidden
+
     def _has_erased_parts(self, study_uid: str) -> bool:
         return bool(self._store.table.notes.about(self._store.digest(study_uid), Act.WITHDRAW))
 

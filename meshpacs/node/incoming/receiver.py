@@ -18,6 +18,7 @@ from meshpacs.archive.file_import.other_archives import TEMPORARY as TEMPORARY  
 from meshpacs.archive.file_import.other_archives import ArchiveFiles
 from meshpacs.archive.file_import.views import ImportOutcome, ImportSummary
 from meshpacs.archive.index.instance_header import Header
+from meshpacs.archive.index.returned_instances import Likeness
 from meshpacs.archive.index.writer import StoreResult
 from meshpacs.archive.writers.instance_writer import Admit, AnnouncedInstance, InstanceWriter
 from meshpacs.common.disk import DiskFull
@@ -339,7 +340,15 @@ class OfflineImport:
     def summary(self) -> ImportSummary:
         """Counts of the files so far, by outcome."""
         summary = summary_of(self._import.tally, finished=self._finished)
-        return replace(summary, foreign_studies=self._foreign_ids.found)
+        # Only a running node reads the erasures' reasons, which may withhold further studies.
+        imported = {study_uid for study_uid, _ in self._import.tally.samples}
+        withheld = tuple(
+            study_uid
+            for study_uid, groups in sorted(self._archive.hidden.returned().items())
+            if study_uid in imported
+            if any(not group.is_kept and group.likeness != Likeness.NEW for group in groups)
+        )
+        return replace(summary, foreign_studies=self._foreign_ids.found, withheld_studies=withheld)
 
     def __iter__(self) -> Iterator[ImportOutcome]:
         """One outcome for each file, in the order in which they are finished."""

@@ -1,6 +1,7 @@
 """`MatchDecisions`: staff confirm or reject that two Patient IDs are of one person."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -12,7 +13,7 @@ from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId, parse_patient_id
 from meshpacs.common.structs import Component, replace
 from meshpacs.node.patients.patient_links import NewDecision
-from meshpacs.node.patients.patients import Patients, patient_views
+from meshpacs.node.patients.patients import InUse, Patients, patient_views
 from meshpacs.node.patients.person import (
     are_identical,
     is_meant,
@@ -24,11 +25,10 @@ from meshpacs.node.patients.views import (
     LinkView,
     MatchView,
     PatientLink,
-    PatientView,
     StudyPatient,
 )
 from meshpacs.query.merge import Match
-from meshpacs.query.same_person import Ids, compare
+from meshpacs.query.same_person import Ids, alike_names, compare
 
 DECISIONS = {
     True: "confirmed the match with",
@@ -67,7 +67,7 @@ class MatchDecisions(Component):
             pairs = [
                 (one, other)
                 for one, other in pairs
-                if compare(_described(one), _described(other), Ids.LINKED).is_consistent
+                if compare(one.patient, other.patient, Ids.LINKED).is_consistent
             ]
         if len(pairs) != 1:
             raise LocalFault(
@@ -77,33 +77,75 @@ class MatchDecisions(Component):
         if confirmed:
             uids = study_uid_of(ours[0]), study_uid_of(theirs[0])
             await self.keep_decision(
-                _described(pairs[0][0]), _described(pairs[0][1]), by, same=True, study_uids=uids
+                pairs[0][0].patient, pairs[0][1].patient, by, same=True, study_uids=uids
             )
         return LinkView(pairs[0], linked=confirmed)
 
-    async def link_arriving(self, known: PatientId, arriving: StudyPatient, by: str) -> None:
-        """Link a patient whose images are not stored yet with a known one of a similar name.
-
-        So the known patient's restriction, opt-out and consent apply from the first image on.
+    async def patient_for(self, known: PatientId, arriving: StudyPatient) -> Match:
+        """A study or worklist entry of the patient to whom staff want to give arriving images.
 
         Raises:
-            LocalFault: no study has the known ID, none of its patients or several may be meant, or
-                the link contradicts another decision.
+            LocalFault: nobody has the ID, or it is not clear who of several people is meant.
         """
-        studies = await self._patients.with_exact_id(known)
-        meant = list(map(_described, patient_views(studies, self.links)))
-        if len(meant) > 1:
-            meant = [one for one in meant if compare(one, arriving, Ids.LINKED).is_consistent]
-        if len(meant) != 1:
+        exact = self._patients.with_issuer(known)
+        found: list[Match] = []
+        with suppress(LocalFault):  # the patient may only be scheduled
+            found += await self._patients.with_exact_id(exact)
+        for entry in await self._patients.scheduled():
+            scheduled = patient_id_in(entry.record)
+            if known in (scheduled, replace(scheduled, issuer="")):
+                found.append(entry)
+        if not found:
+            raise LocalFault(
+                "No patient has the Patient ID {id}.", "Check it, and type it again."
+            ).format(id=known)
+        meant = [view.patient for view in patient_views(found, self.links)]
+        if len({replace(one, issuer="") for one in meant}) > 1:
+            same = [one for one in meant if compare(one, arriving, Ids.LINKED).is_consistent]
+            meant = same or [one for one in meant if alike_names(one, arriving)]
+        if len({replace(one, issuer="") for one in meant}) != 1:
             raise LocalFault(
                 "Several patients have one of these Patient IDs.",
                 "Name a study of each: `meshpacs patient confirm STUDY_UID OTHER_UID`.",
             )
-        if not self.links.between(meant[0], arriving):
-            uids = (
-                study_uid_of(match) for match in studies if patient_in(match.record) == meant[0]
-            )
-            await self.keep_decision(meant[0], arriving, by, same=True, study_uids=(next(uids),))
+        return next(match for match in found if patient_in(match.record) == meant[0])
+
+    def check_not_linked(self, arriving: StudyPatient) -> None:
+        """Refuse the foreign ID of arriving images if staff have linked it for somebody else.
+
+        Two institutions may have one name. Restrictions follow a link by its IDs alone, so both
+        people would be covered.
+        """
+        ends = (end for link in self.links.all() for end in link.patients or ())
+        bearers = [end for end in ends if end.number and end.patient_id == arriving.patient_id]
+        if bearers and all(compare(bearer, arriving).is_other for bearer in bearers):
+            raise InUse(
+                "Here, {id} is already the Patient ID of another person.",
+                "Enter an issuer that tells the two apart, such as the clinic's name and town.",
+            ).format(id=arriving.patient_id)
+
+    async def link_arriving(self, known: Match, arriving: StudyPatient, by: str) -> None:
+        """Link a patient whose images are not stored yet with the one from `patient_for`.
+
+        So the known patient's restriction, opt-out and consent apply from the first image on.
+
+        Raises:
+            LocalFault: the link would join two patients of one clinic, or contradicts a decision.
+        """
+        patient = patient_in(known.record)
+        hers = self.links.linked_ids(patient.patient_id)
+        theirs = self.links.linked_ids(arriving.patient_id)[1:] if arriving.number else ()
+        issuers = {patient_id.issuer for patient_id in hers}
+        if other := next((i for i in theirs if i.issuer in issuers and i not in hers), None):
+            raise LocalFault(
+                "{id} is already linked with another patient, who has the Patient ID {other}.",
+                "If that link is wrong, remove it on that patient's page. Otherwise enter another "
+                "issuer.",
+            ).format(id=arriving.patient_id, other=other)
+        if not self.links.between(patient, arriving):
+            uids = tuple(filter(None, (study_uid_of(known), arriving.study_uid)))
+            keep = self.keep_decision if study_uid_of(known) else self._keep_for_scheduled
+            await keep(patient, arriving, by, same=True, study_uids=uids)
 
     async def decide(
         self, study_uid: str, other_uid: str, by: str, *, same: bool | None
@@ -131,16 +173,25 @@ class MatchDecisions(Component):
         self, scheduled: Match, other_uid: str, by: str, *, same: bool
     ) -> None:
         """Like `decide`, for the patient of a worklist entry, who need not have a study yet."""
-        own_id = self._patients.with_issuer(
-            parse_patient_id(patient_id_in(scheduled.record).number)
-        )
-        patient = patient_in(scheduled.record)
         other = (await self._patients.person_of(other_uid)).patient
-        keep = partial(self.keep_decision, other=other, by=by, same=same, study_uids=(other_uid,))
-        await keep(patient)
-        if patient.issuer not in (own_id.issuer, *self._patients.issuers().values()):
+        patient = patient_in(scheduled.record)
+        await self._keep_for_scheduled(patient, other, by, same=same, study_uids=(other_uid,))
+
+    async def _keep_for_scheduled(
+        self,
+        one: StudyPatient,
+        other: StudyPatient,
+        by: str,
+        *,
+        same: bool,
+        study_uids: tuple[str, ...],
+    ) -> None:
+        own_id = self._patients.with_issuer(parse_patient_id(one.number))
+        keep = partial(self.keep_decision, other=other, by=by, same=same, study_uids=study_uids)
+        await keep(one)
+        if one.issuer not in (own_id.issuer, *self._patients.issuers().values()):
             # The modality may drop the practice software's issuer; see `scheduled_person`.
-            await keep(replace(patient, issuer=own_id.issuer))
+            await keep(replace(one, issuer=own_id.issuer))
 
     async def undo_rejection(self, scheduled: Match, other_uid: str, by: str) -> None:
         """Take back what says that a study is not a scheduled patient's, under any linked ID."""
@@ -240,7 +291,3 @@ class MatchDecisions(Component):
     def _note(self, one: PatientId, other: PatientId, what: str) -> None:
         for patient, compared in dict.fromkeys(((one, other), (other, one))):
             self._patients.audit(patient, f"{what} {compared}".strip())
-
-
-def _described(view: PatientView) -> StudyPatient:
-    return StudyPatient(view.number, view.issuer, view.patient_name, view.birth_date)

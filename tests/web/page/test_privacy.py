@@ -76,6 +76,29 @@ async def test_studies_under_other_ids_are_named_before_a_patient_is_restricted(
 
 
 @pytest.mark.expensive
+async def test_own_unconfirmed_matches_are_named_before_a_restriction_or_erasure(browser, tmp_path):
+    def of(study, number, name):
+        values = {"PatientID": number, "PatientName": name, "PatientBirthDate": "19700101"}
+        return {study: instance(f"{study}.1.1", study=study, series=f"{study}.1", **values)}
+
+    files = of("2.1", "20", "Muster^Eva") | of("2.2", "21", "Musster^Eva")
+    files |= of("2.3", "22", "Schulz^Eva") | of("2.4", "23", "Fremd^Karl")
+    await browser.north.take_in(tmp_path / "own", files)
+    await browser.south.take_in(tmp_path / "other", of("2.5", "24", "Meier^Eva"))
+
+    def named(reply):
+        note = re.search('(?s)role="note".*?</ul>', text(reply))
+        return re.findall(r"(\w+), (?:Eva|Karl)", note[0]) if note else []
+
+    erase = "/privacy/study/2.1/erase"
+    assert named(await browser.get("/privacy/patient/2.1")) == ["Musster", "Schulz"]
+    assert named(await browser.post(erase, {"reason": "requested"})) == ["Musster", "Schulz"]
+    assert not named(await browser.post(erase, {"reason": "faulty"}))
+    await browser.node.match_decisions.decide("2.1", "2.2", "eva", same=True)
+    await browser.node.match_decisions.decide("2.1", "2.3", "eva", same=False)
+    assert not named(await browser.get("/privacy/patient/2.1"))
+
+
 async def test_a_study_is_erased_after_its_plan_unless_it_is_held_and_can_come_back(browser):
     path, reason = "/privacy/study/1.1", {"reason": "faulty"}
     await browser.post(f"{path}/hold", {"reason": "legal"})

@@ -8,8 +8,11 @@ import pydicom
 import pytest
 
 from meshpacs.common.patient_id import parse_patient_id
+from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.outgoing.gate import OtherMember
-from meshpacs.node.patients.person import record_of
+from meshpacs.node.patients.person import record_of, study_uid_of
+from meshpacs.node.patients.timeline import find_timeline
+from meshpacs.node.patients.views import Relation
 from meshpacs.query.merge import Match
 from meshpacs.query.same_person import Demographics
 from meshpacs.web.users import UserRole
@@ -242,3 +245,120 @@ async def test_the_complete_files_of_a_broken_upload_are_stored_and_logged(brows
     assert len(await browser.node.references("1.2.826.0.1.2")) == 1
     entries = await browser.node.audit.who("8", "")
     assert [entry.user for entry in entries if entry.event == "Import"] == ["eva"]
+
+
+CD = "1.2.826.0.1.9"
+EVA = {"PatientName": "Muster^Eva", "PatientBirthDate": "19700101"}
+
+
+async def _known(browser, number, study, **values):
+    file = changed(
+        instance(1, study=study), SOPInstanceUID=f"{study}.1", SeriesInstanceUID=f"{study}.2",
+        PatientID=number, IssuerOfPatientID="NORD", **values,
+    )  # fmt: skip
+    assert (await _upload(browser, file))["result"] == "stored"
+
+
+def _cd(study=CD, **values):
+    uids = {"SOPInstanceUID": f"{study}.1", "SeriesInstanceUID": f"{study}.2"}
+    return changed(instance(1, study=study), **uids | {"PatientID": "1"} | values)
+
+
+async def _answer(browser, file, query="", **form):
+    asked = await _upload(browser, file, query)
+    form = {"patient": _kept(asked), "whose": "other", "issuer": "Radiologie"} | form
+    return (await browser.post("/upload/answer", form, accept="application/json")).json
+
+
+async def _covered(browser, number):
+    return set(await browser.node.restrictions.preview(parse_patient_id(number)))
+
+
+@pytest.mark.parametrize(
+    ("on_cd", "is_offered"),
+    [
+        ({"PatientName": "Musster^Eva"}, True),
+        ({"PatientName": "Schulz^Eva"}, True),
+        ({"PatientID": ""}, True),
+        ({"PatientName": "Fremd^Karl"}, False),
+        ({"PatientBirthDate": "19811111"}, False),
+    ],
+)
+@pytest.mark.parametrize("is_stored", [True, False])
+async def test_similar_patients_are_offered_and_linked_even_if_only_scheduled(
+    browser, on_cd, is_offered, is_stored
+):
+    if is_stored:
+        await _known(browser, "20", "1.20", **EVA)
+    else:
+        entry = Match(record_of(Demographics(*EVA.values(), "20", "NORD")), ())
+        browser.node.patients.scheduled = AsyncMock(return_value=[entry])
+    file = _cd(**EVA | on_cd)
+    assert ('value="20^^^NORD"' in (await _upload(browser, file))["ask"]) is is_offered
+    if is_offered:
+        answered = await _answer(browser, file, same="20^^^NORD")
+        assert (await _upload(browser, file, answered["answer"]))["result"] == "stored"
+        assert CD in await _covered(browser, "20")
+        if is_stored:
+            assert CD in map(
+                study_uid_of, (await find_timeline(browser.node.patients, "1.20")).of(Relation.SAME)
+            )
+
+
+async def test_any_patient_gets_an_upload_once_the_user_has_seen_who_has_the_typed_id(browser):
+    await _known(browser, "20", "1.20", **EVA)
+    file = _cd(IssuerOfPatientID="WEST", **KARL)
+    assert "ask" not in await _upload(browser, file)
+    typed = {"query": "&choose", "same": "typed"}
+    assert "No patient has" in (await _answer(browser, file, typed="21", **typed))["what"]
+    doubt = await _answer(browser, file, typed="20", **typed)
+    assert (doubt["box"], "Muster, Eva" in doubt["what"]) == ("checked", True)
+    assert not browser.node.patients.links.all()
+    answered = await _answer(browser, file, typed="20", checked="on", **typed)
+    await _upload(browser, file, answered["answer"])
+    assert await _covered(browser, "20") == {"1.20", CD}
+
+
+async def test_images_that_name_nobody_need_no_question(browser):
+    file = _cd(PatientID="", PatientName="", PatientBirthDate="")
+    assert (await _upload(browser, file))["result"] == "stored"
+
+
+@pytest.mark.parametrize("issuer", ["", "Radiologie"])
+async def test_two_cds_with_one_foreign_id_do_not_join_two_patients(browser, issuer):
+    await _known(browser, "20", "1.20", **EVA)
+    await _known(browser, "30", "1.30", **KARL)
+    his = _cd(IssuerOfPatientID=issuer, **KARL)
+    hers = _cd("1.21", IssuerOfPatientID=issuer, **EVA)
+    await _upload(browser, his, (await _answer(browser, his, same="30^^^NORD"))["answer"])
+    for same in ("20^^^NORD", ""):
+        assert "another person" in (await _answer(browser, hers, same=same))["what"]
+    again = await _answer(browser, his, "&choose", same="20^^^NORD")
+    assert "already linked with another patient" in again["what"]
+    answered = await _answer(browser, hers, same="20^^^NORD", issuer="Radiologie Ulm")
+    await _upload(browser, hers, answered["answer"])
+    assert await _covered(browser, "30") == {"1.30", CD}
+    assert await _covered(browser, "20") == {"1.20", "1.21"}
+
+
+@pytest.mark.parametrize(("series", "result"), [([], "withheld"), ([f"{CD}.2"], "erased")])
+async def test_an_upload_or_import_of_erased_images_says_that_nobody_sees_them(
+    browser, tmp_path, series, result
+):
+    node = browser.node
+    file = _cd(IssuerOfPatientID="NORD", **EVA)
+    other = changed(file, SeriesInstanceUID=f"{CD}.3", SOPInstanceUID=f"{CD}.4")
+    (path := tmp_path / "cd.dcm").write_bytes(file)
+
+    async def withheld_by_import():
+        async with node.import_paths([path]) as importing:
+            assert [outcomes async for outcomes in importing]
+        return importing.summary.withheld_studies
+
+    await _send(browser, [file, other])
+    assert not await withheld_by_import()
+    await node.erasures.erase(CD, EraseReason.WRONG_PATIENT, series=series, confirmed=True)
+    assert (await _upload(browser, file))["result"] == result
+    assert await withheld_by_import() == (CD,)
+    if series:
+        assert (await _upload(browser, other))["result"] == "unchanged"

@@ -1,5 +1,6 @@
 """The views that restrict patients, place legal holds and erase studies, as the commands do."""
 
+from collections.abc import Collection
 from contextlib import suppress
 from urllib.parse import quote
 
@@ -23,6 +24,8 @@ from meshpacs.node.corrections.series_moves import new_study_for
 from meshpacs.node.corrections.wording import move_findings
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.patients.person import study_uid_of
+from meshpacs.node.patients.timeline import Timeline, find_timeline
+from meshpacs.node.patients.views import Relation
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
@@ -78,7 +81,8 @@ class PrivacyViews(Views):
         """
         node = self._node
         uid = _study_in(request)
-        person = await node.patients.person_of(uid)
+        timeline = await find_timeline(node.patients, uid)
+        person = timeline.person
         own = await own_patient_id(node, person)
         restrictions = [
             view
@@ -87,12 +91,15 @@ class PrivacyViews(Views):
             if str(own_id) in view.linked
             or (view.number == own_id.number and view.issuer in ("", own_id.issuer))
         ]
-        found = (await node.patients.studies(person)).matches
-        uids = [first_text(match.record, tag_of("StudyInstanceUID")) for match in found]
+        # Only the timeline has the confirmed studies without a Patient ID.
+        found = *(await node.patients.studies(person)).matches, *timeline.of(Relation.SAME)
+        uids = list(dict.fromkeys(map(study_uid_of, found)))
+        covered = await node.restrictions.preview(own) if own else ()
         studies = await self._described(uid, *uids[:SHOWN])
         return self._writer.page(
             request,
             "privacy_patient.html",
+            unconfirmed=await self._unconfirmed(timeline, but=covered),
             also_restricted=await self._under_other_ids(node.restrictions, own),
             also_opted_out=await self._under_other_ids(node.opt_outs, own),
             uid=uid,
@@ -102,6 +109,18 @@ class PrivacyViews(Views):
             restrictions=restrictions,
             opt_outs=await node.collections.status.opt_outs(person.numbers),
         )
+
+    async def _unconfirmed(
+        self, timeline: Timeline, but: Collection[str] = ()
+    ) -> list[dict[str, str]]:
+        """The possible and similar matches that this clinic owns. It cannot decide about others."""
+        node = self._node
+        return [
+            _description(match.record)
+            for match in (*timeline.of(Relation.POSSIBLE), *timeline.of(Relation.SIMILAR))[:SHOWN]
+            if study_uid_of(match) not in but
+            if await node.context.executor.read(node.ownership.owns, study_uid_of(match))
+        ]
 
     async def _under_other_ids(
         self, objections: Objections, patient_id: PatientId | None
@@ -199,9 +218,13 @@ class PrivacyViews(Views):
         study = (await self._described(uid)).get(uid)
         reason = choice(EraseReason, form.get("reason", ""))
         view = await erasures.erase(uid, reason, series=series)
+        unconfirmed = []
         if "confirmed" in form:
             form.check((view.instances, view.bytes, view.patients))
             view = await erasures.erase(uid, reason, series=series, confirmed=True)
+        elif reason == EraseReason.REQUESTED:
+            with suppress(MeshError):  # a mixed or withheld study has no timeline
+                unconfirmed = await self._unconfirmed(await find_timeline(self._node.patients, uid))
         return self._writer.page(
             request,
             "erase.html",
@@ -209,6 +232,7 @@ class PrivacyViews(Views):
             study=study,
             view=view,
             reason=reason,
+            unconfirmed=unconfirmed,
             series=" ".join(series),
         )
 

@@ -8,6 +8,7 @@ const drop = document.getElementById("drop");
 const state = document.getElementById("state");
 const problems = document.getElementById("problems");
 const question = document.getElementById("question");
+const choose = document.getElementById("choose");
 const texts = JSON.parse(drop.dataset.texts);
 const limits = JSON.parse(drop.dataset.limits);
 
@@ -28,7 +29,7 @@ function words(name, values) {
 
 // ---------------------------------------------------------------- files, folders and zip files
 
-for (const input of drop.querySelectorAll("input")) {
+for (const input of drop.querySelectorAll("[type=file]")) {
   input.addEventListener("change", async () => {
     await upload([...input.files].map((file) => [file.webkitRelativePath || file.name, async () => file]));
     input.value = "";
@@ -87,7 +88,7 @@ async function upload(files) {
   uploading = true;
   drop.inert = true;
   problems.replaceChildren();
-  const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], studies: new Map(), stored: 0, unchanged: 0, conflict: 0, refused: 0, unsent: 0, skipped: 0 };
+  const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], studies: new Map(), unseen: new Set(), stored: 0, withheld: 0, erased: 0, unchanged: 0, conflict: 0, refused: 0, unsent: 0, skipped: 0 };
   const stop = (error) => {
     sent.cancelled = true;
     if (error.message) note(error.message, "bad");
@@ -158,7 +159,7 @@ async function sendFiles(files, sent) {
       const known = sent.answers.length;
       const latest = sent.answers.slice(-100); // the node remembers no more, and addresses have a limit
       const body = new Blob(files.map((file) => file.content));
-      const replies = await send(`files?sizes=${files.map((file) => file.size)}&answers=${latest}`, body);
+      const replies = await send(`files?sizes=${files.map((file) => file.size)}&answers=${latest}${choose.checked ? "&choose" : ""}`, body);
       for (const reply of replies.files) {
         if (reply.result) count(files.shift().name, reply, sent);
         else await answered(reply, known, sent);
@@ -179,6 +180,7 @@ function count(name, reply, sent) {
   sent.done += 1;
   sent[reply.result] += 1;
   if (reply.study) sent.studies.set(reply.study, reply.title);
+  if (reply.result === "withheld") sent.unseen.add(reply.study);
   if (["refused", "unsent"].includes(reply.result)) note(`${name}: ${reply.words}`, "bad");
 }
 
@@ -225,10 +227,11 @@ function showProgress(done, total) {
 }
 
 function showResult(sent) {
-  const counts = ["stored", "unchanged", "conflict", "refused", "unsent", "skipped"].filter((name) => sent[name]);
+  const counts = ["stored", "withheld", "erased", "unchanged", "conflict", "refused", "unsent", "skipped"].filter((name) => sent[name]);
   const text = document.createElement("p");
   text.textContent = counts.map((name) => words(name, { n: sent[name] })).join(" ") || texts.nothing;
-  const links = [...sent.studies].slice(0, 20).map(([uid, title], index) =>
+  if (sent.withheld || sent.erased) text.className = "notice";
+  const links = [...sent.studies].filter(([uid]) => !sent.unseen.has(uid)).slice(0, 20).map(([uid, title], index) =>
     button(drop.dataset.images + encodeURIComponent(uid), sent.studies.size > 1 ? title || words("open", { n: index + 1 }) : texts.open_one));
   if (sent.conflict) links.push(button(drop.dataset.conflicts, texts.choose));
   state.replaceChildren(text, ...links);
