@@ -61,6 +61,13 @@ def test_only_the_first_twenty_files_are_listed(capsys: pytest.CaptureFixture[st
     assert "1 restricted patient imported" in capsys.readouterr().out
 
 
+def test_withheld_studies_are_named_with_the_remedy(capsys: pytest.CaptureFixture[str]) -> None:
+    summary = dict.fromkeys(import_files.COUNTS, 0) | {"stored": 1, "withheld_studies": ["1.2.3"]}
+    print_lines(*import_files.import_lines(summary, []))
+    said = capsys.readouterr().out
+    assert all(words in said for words in ("are withheld", "--keep", "1.2.3"))
+
+
 def test_a_missing_path_is_refused_before_the_import_starts(node: Served) -> None:
     result = node.run("import", "nowhere")
     assert "nowhere" in str(result.exception)
