@@ -38,11 +38,11 @@ def _reading_order(match: Json) -> tuple[str, ...]:
 
 @contextmanager
 def study_files(
-    client: Client, study_uid: str, **part: str
+    client: Client, study_uid: str, **options: str | bool
 ) -> Iterator[Iterator[tuple[str, IO[bytes]]]]:
     """Read the name and content of each file that the node has of a study.
 
-    `part` can have a `series_uid` and a `sop_uid`.
+    `options` are the other keys of `/v1/export`.
 
     Raises (even while the files are read in the context):
         Unavailable: the node stopped before the end.
@@ -57,7 +57,7 @@ def study_files(
 
     try:
         with (
-            client.file("/v1/export", {"study_uid": study_uid, **part}) as packed,
+            client.file("/v1/export", {"study_uid": study_uid, **options}) as packed,
             tarfile.open(fileobj=packed, mode="r|", bufsize=BLOCK_BYTES) as files,
         ):
             yield contents(files)

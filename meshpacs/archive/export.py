@@ -2,7 +2,7 @@
 
 import os
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from tempfile import mkstemp
 
@@ -11,6 +11,7 @@ from meshpacs.archive.index.stored_corrections import Correction
 from meshpacs.common.disk import disk_faults, remove_file, replace_file, write_all
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.instances import InstanceEntry, exported_name
+from meshpacs.transcoding.relabelling import Label
 
 BLOCK_BYTES = 1024 * 1024
 """Bytes of a tar file that are collected into one block: each block costs a thread switch."""
@@ -83,7 +84,10 @@ def _has_content(target: Path, size: int, pieces: Iterable[bytes]) -> bool:
 
 
 def pack_study(
-    contents: Contents, entries: Iterable[InstanceEntry], correction: Correction
+    contents: Contents,
+    entries: Iterable[InstanceEntry],
+    correction: Correction,
+    labels: Sequence[Label] = (),
 ) -> Iterator[bytes]:
     """The files that `export_study` would write, as a tar file.
 
@@ -93,7 +97,7 @@ def pack_study(
     block: list[bytes] = []
     size = 0
     try:
-        for piece in _tar_pieces(contents, entries, correction):
+        for piece in _tar_pieces(contents, entries, correction, labels):
             block.append(piece)
             size += len(piece)
             if size >= BLOCK_BYTES:
@@ -107,11 +111,16 @@ def pack_study(
 
 
 def _tar_pieces(
-    contents: Contents, entries: Iterable[InstanceEntry], correction: Correction
+    contents: Contents,
+    entries: Iterable[InstanceEntry],
+    correction: Correction,
+    labels: Sequence[Label],
 ) -> Iterator[bytes]:
     for entry in entries:
         member = tarfile.TarInfo(exported_name(entry).as_posix())
-        member.size, pieces = contents.file_content(entry.root, entry.transfer_syntax, correction)
+        member.size, pieces = contents.file_content(
+            entry.root, entry.transfer_syntax, correction, labels
+        )
         yield member.tobuf(tarfile.GNU_FORMAT)
         yield from pieces
         yield bytes(-member.size % tarfile.BLOCKSIZE)

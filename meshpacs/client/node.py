@@ -119,7 +119,8 @@ class Node:
 
         `study` is a Study Instance UID, or a data set that has one. A match of a series or an
         image yields only that part. Warns if a clinic that has not answered may have more of the
-        study. `progress=tqdm` shows how many instances the node has fetched.
+        study. `progress=tqdm` shows how many instances the node has fetched. The data sets are
+        those that workstations get, so a corrected study has nothing of a former patient.
 
         Raises:
             Unavailable: no clinic shows the study, or some of its instances cannot be fetched.
@@ -139,7 +140,7 @@ class Node:
     def _instances(self, study_uid: str, part: dict[str, str]) -> Generator[Dataset, None, None]:
         """Read a study or its part."""
         is_found = False
-        with study_files(self._client, study_uid, **part) as files:
+        with study_files(self._client, study_uid, evidence=False, **part) as files:
             for _, content in files:
                 is_found = True
                 yield dcmread(BytesIO(content.read()))

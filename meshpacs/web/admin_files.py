@@ -96,13 +96,22 @@ async def _store(upload: FileResult) -> object:
 
 @ROUTES.add("POST /v1/export")
 async def _export(
-    node: WholeNode, *, study_uid: str, series_uid: str = "", sop_uid: str = ""
+    node: WholeNode,
+    *,
+    study_uid: str,
+    series_uid: str = "",
+    sop_uid: str = "",
+    evidence: bool = True,
 ) -> object:
-    """Returns the files of a study, series or instance in this archive, as a tar file."""
+    """Returns the files of a study, series or instance in this archive, as a tar file.
+
+    As `evidence`, they keep a former patient's values. Otherwise they are what workstations get.
+    """
     pieces = await node.retrievals.tar_file(
         study_uid,
         series=frozenset([series_uid] if series_uid else []),
         instances=frozenset([sop_uid] if sop_uid else []),
+        evidence=evidence,
     )
     return StreamingResponse(pieces, media_type="application/x-tar")
 

@@ -481,3 +481,19 @@ def test_without_a_terminal_sudo_may_not_ask_for_a_password(tmp_path, monkeypatc
 def test_importing_the_package_imports_nothing_else():
     code = "import sys; old = {*sys.modules}; import meshpacs; print(*{*sys.modules} - old)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "meshpacs\n"
+
+
+async def test_fetch_has_nothing_of_a_former_patient_and_the_command_keeps_it(mesh, tmp_path):
+    north = await mesh.founder()
+    node = await client_of(north)
+    stored = dataset(1, PatientName="Maier^Karl", PatientBirthDate="19500101", PatientWeight=93)
+    await call(node.store, stored)
+    uid = stored.StudyInstanceUID
+    await command(north, "correct", uid, "--name=Roth, Ida", "--birth-date=1971-05-03", "--yes")
+    (fetched,) = await call(lambda: list(node.fetch(uid)))
+    assert (fetched.PatientName, fetched.PatientWeight) == ("Roth^Ida", None)
+    assert "Maier" not in str(fetched)
+    await command(north, "fetch", uid, "--to", str(tmp_path / "evidence"))
+    (evidence,) = map(pydicom.dcmread, (tmp_path / "evidence").rglob("*.dcm"))
+    assert evidence.PatientWeight == 93
+    assert "Maier" in str(evidence)

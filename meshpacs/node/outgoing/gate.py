@@ -476,14 +476,20 @@ class OpenStudy:
         return self._contents.metadata.of_instances(self.uid, entries)
 
     def export(self, folder: Path, only: Sequence[InstanceEntry] = ()) -> int:
-        """Write the corrected files into a folder; see `export_study`."""
-        return export_study(self._contents, only or self.entries(), folder, self._read_correction())
-
-    def tar_file(self, selection: Selection | None = None) -> Iterator[bytes]:
-        """The corrected files, or the selected ones, as a tar file with all replaced values."""
-        entries = self.entries() if selection is None else selection.of(self.entries())
+        """Write the corrected files with all replaced values into a folder; see `export_study`."""
         correction = with_originals(self._read_correction(), Originals.ALWAYS)
-        yield from pack_study(self._contents, entries, correction)
+        return export_study(self._contents, only or self.entries(), folder, correction)
+
+    def tar_file(
+        self,
+        selection: Selection | None = None,
+        originals: Originals = Originals.ALWAYS,
+        labels: Sequence[Label] = (),
+    ) -> Iterator[bytes]:
+        """The corrected files, or the selected ones, as a tar file."""
+        entries = self.entries() if selection is None else selection.of(self.entries())
+        correction = with_originals(self._read_correction(), originals)
+        yield from pack_study(self._contents, entries, correction, labels)
 
     # ------------------------------------------------------------ as stored
 

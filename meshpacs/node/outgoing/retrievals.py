@@ -9,6 +9,7 @@ from pathlib import Path
 import trio
 from cachetools import FIFOCache
 
+from meshpacs.archive.index.stored_corrections import Originals
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import replace
@@ -392,12 +393,20 @@ class Retrievals:
         *,
         series: frozenset[str] = frozenset(),
         instances: frozenset[str] = frozenset(),
+        evidence: bool = True,
     ) -> Iterator[bytes]:
-        """A study's files, or some of them, for a caller whose folders this node cannot open."""
+        """A study's files, or some of them, for a caller whose folders this node cannot open.
+
+        As `evidence`, they keep all replaced values. Otherwise they are what workstations get.
+        """
         study = await self._open(study_uid, export=True)
+        originals = Originals.ALWAYS if evidence else Originals.OF_SAME_PERSON
+        labels = () if evidence else await study.all_labels()
 
         def pieces() -> Iterator[bytes]:
             with self._context.events.reading(study_uid):
-                yield from study.tar_file(Selection(study_uid, series, instances))
+                yield from study.tar_file(
+                    Selection(study_uid, series, instances), originals, labels
+                )
 
         return pieces()

@@ -218,9 +218,10 @@ async def test_an_image_leaves_with_its_issuer_only_if_its_id_is_another_persons
             for _fetched_before in (False, True):
                 file_bytes, in_metadata = await sent(nord, study)
                 assert issuer_in(file_bytes) == in_metadata == issuer, study
-        packed = b"".join(await nord.service.retrievals.tar_file("1.2"))
-        with tarfile.open(fileobj=io.BytesIO(packed)) as files:
-            assert issuer_in(files.extractfile(files.next()).read()) == ""
+        for evidence, issuer in {True: "", False: "SUED"}.items():
+            packed = b"".join(await nord.service.retrievals.tar_file("1.2", evidence=evidence))
+            with tarfile.open(fileobj=io.BytesIO(packed)) as files:
+                assert issuer_in(files.extractfile(files.next()).read()) == issuer
 
 
 async def test_an_image_that_returns_with_its_stated_issuer_changes_nothing(tmp_path):
