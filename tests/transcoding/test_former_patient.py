@@ -11,10 +11,13 @@ from meshpacs.archive.contents import Contents
 from meshpacs.archive.index.stored_corrections import (
     Originals,
     Rule,
+    read_rule,
     replaces_person,
     with_originals,
+    write_rule,
 )
 from meshpacs.archive.index.writer import StoreOutcome
+from meshpacs.archive.versions.corrected_version import PatientCorrection
 from meshpacs.dataset.attributes import Level, first_text
 from meshpacs.dataset.uids import EXPLICIT_BIG, EXPLICIT_LITTLE, IMPLICIT_LITTLE
 from meshpacs.query.query import Query
@@ -165,3 +168,32 @@ def test_an_upgrade_takes_the_former_patient_out_of_the_index(tmp_path, monkeypa
         for uid in archive.late_marked_studies():
             archive.reindex_additions(uid)
         assert (ages(archive), archive.late_marked_studies()) == ([""], ())
+
+
+def merge(archive: Archive, values: dict[int, str]) -> None:
+    wanted = PatientCorrection(STUDY, values, lambda _: True, "ab" * 32, keeps_person=True)
+    archive.corrections.correct_patient(wanted)
+
+
+def test_a_merge_keeps_all_values_and_its_rule_carries_none(archive):
+    store(archive, dataset("1.1", more=UNINDEXED, **KARL, **HIS), "1.1")
+    merge(archive, EVA)
+    for values in ({}, {NAME: "Neu^Eva"}):
+        correct(archive, values)
+        (rule,) = archive.corrections.of(STUDY)
+        assert delivered(archive, "1.1").PatientWeight == 93.5
+        assert not read_rule(write_rule(rule)).replaces_person
+        assert rule.tags == EVA.keys()
+        assert b"93.5" not in write_rule(rule)
+    assert store(archive, sent(archive), "1.1").outcome is StoreOutcome.UNCHANGED
+    correct(archive, {tag_of(keyword): text for keyword, text in KARL.items()})
+    assert archive.corrections.of(STUDY) == ()
+
+
+@pytest.mark.parametrize("steps", [(merge, correct), (correct, merge)])
+def test_a_merge_keeps_nothing_for_a_third_person(archive, steps):
+    store(archive, dataset("1.1", more=UNINDEXED, **KARL, **HIS), "1.1")
+    ida = {NAME: "Roth^Ida", NUMBER: "8", BORN: "19710503"}
+    for step, values in zip(steps, (EVA, ida), strict=True):
+        step(archive, values)
+    assert traces(archive) == []

@@ -8,6 +8,7 @@ The files stay as they were received, so a correction can be withdrawn.
 
 A rule that gives instances to another person also empties the former one's other values, in the
 index and for receivers. Those are not part of the rule, so this holds for rules of any release.
+After a merge they stay, however much the two records differ; see `MERGED_INTO`.
 
 A co-owned study gets one more rule after these, `OwnPatient`. It is never signed.
 """
@@ -17,6 +18,7 @@ import sqlite3
 from collections.abc import Collection, Iterable
 from enum import Enum, auto
 from functools import lru_cache
+from hashlib import sha256
 
 import msgpack
 
@@ -34,6 +36,7 @@ from meshpacs.dataset.attributes import (
     SOP_INSTANCE_UID,
     Record,
     Value,
+    first_text,
 )
 from meshpacs.dataset.byte_stream import FileWindow, memory_reader
 from meshpacs.dataset.header_scanner import HeaderScanner
@@ -48,6 +51,13 @@ from meshpacs.transcoding.value_digest import value_digests
 
 MANUFACTURER = 0x0008_0070
 SEX = 0x0010_0040
+
+MERGED_INTO = 0x0400_0565
+"""Among a rule's old values: the `merge_mark` of each patient whom a merge has made that person.
+
+It is no condition, since the index lacks this attribute, so releases before 0.11.0 ignore it. They
+also keep it if they give the study to somebody else. That is why a mere flag would not do.
+"""
 
 _ID_TAGS = PATIENT_ID, ISSUER_OF_PATIENT_ID
 
@@ -81,6 +91,12 @@ def replaces_person(before: Record, after: Record) -> bool:
         has_one_birthday = former.birth_date[-4:] == new.birth_date[-4:]
         return not (has_one_birthday or may_have_wrong_birth_date(former, new))
     return reason is Reason.MISTYPED_GIVEN_NAME or contradicts(former, new)
+
+
+def merge_mark(patient: Record) -> bytes:
+    """A digest of a patient's `IDENTITY`, as one value of a code string."""
+    identity = "\\".join(first_text(patient, tag) for tag in sorted(IDENTITY))
+    return sha256(identity.encode()).hexdigest()[:16].upper().encode()
 
 
 class Originals(Enum):
@@ -138,6 +154,12 @@ class Rule(Frozen):
         changed = {tag for tag, old, new in self.changes if old != new}
         by_id = not changed.isdisjoint((PATIENT_ID, ISSUER_OF_PATIENT_ID))
         return by_id or changed >= {PATIENT_NAME, BIRTH_DATE}
+
+    @property
+    def merge_marks(self) -> frozenset[bytes]:
+        """The values of `MERGED_INTO`."""
+        _, marks = corrections.read_elements(self.old).get(MERGED_INTO, (b"", b""))
+        return frozenset(bytes(marks).replace(b"\\", b" ").split())
 
     @property
     def replaces_person(self) -> bool:
@@ -267,7 +289,10 @@ def _read(values: bytes) -> Record:
 
 @lru_cache(maxsize=256)
 def _replaces_person(old: bytes, new: bytes) -> bool:
-    return replaces_person(_read(old), {**_read(old), **_read(new)})
+    after = {**_read(old), **_read(new)}
+    return merge_mark(after) not in Rule(old, new).merge_marks and replaces_person(
+        _read(old), after
+    )
 
 
 def conditions(tags: Collection[int]) -> frozenset[int]:

@@ -45,6 +45,7 @@ COMMANDS = {
     help="The correct birth date, such as 1964-02-29.",
 )
 @click.option("--sex", help="The correct sex: F, M or O.")
+@click.option("--accession", metavar="NUMBER", help="The right patient's order for this study.")
 @click.option("--undo", is_flag=True, help="Show the patient as received.")
 @yes_option
 def correct(
@@ -139,3 +140,9 @@ def _change_lines(document: Json) -> Lines:
             [f"{difference.keyword}: {difference.change}" for difference in study.differences]
         )
     yield from correction_findings(view)
+    if view.orders:
+        yield "If the study answers one of this patient's orders, name it with --accession:"
+        details = (
+            (order.accession, iso_day(order.date), order.description) for order in view.orders
+        )
+        yield from listed([", ".join(filter(None, parts)) for parts in details])

@@ -390,7 +390,8 @@ async def confirm(node: NodeService, name: str) -> Proposal:
     here = await studies_with(node, PATIENT_ID, old.number)
     with_id = {study_uid_of(m) for m in here if patient_in(m.record).issuer == old.issuer}
     targets = [""] if uids and with_id == set(uids) else sorted(uids)  # "": all studies with the ID
-    correct = partial(node.patient_corrections.correct, is_merge=proposal.kind == "link")
+    is_merge = proposal.kind == "link"
+    correct = partial(node.patient_corrections.correct, is_merge=is_merge, keeps_person=is_merge)
     for uid in targets:  # a refused correction must leave no link
         await correct(uid, str(old.patient_id), values, confirmed=False)
     await _note_same_person(node, proposal, uids)

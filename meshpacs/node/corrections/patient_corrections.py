@@ -3,7 +3,7 @@
 `archive/versions/corrected_version.py` applies a correction; `corrections.py` publishes it.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
@@ -17,7 +17,7 @@ from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.logger import log
 from meshpacs.common.patient_id import PatientId, may_be, parse_patient_id
 from meshpacs.common.phrases import phrase
-from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.structs import Component, Frozen, field, replace
 from meshpacs.common.workers import logged
 from meshpacs.dataset import attributes
 from meshpacs.dataset.attributes import Level, Record, attribute_by_keyword, first_text
@@ -25,10 +25,12 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.hooks import SentResults
+from meshpacs.node.corrections.accession_numbers import AccessionNumbers
 from meshpacs.node.corrections.corrections import Corrections, difference_views
 from meshpacs.node.corrections.new_patient import NewPatient, corrected
 from meshpacs.node.corrections.views import (
     CorrectedStudyView,
+    OrderView,
     PatientCorrectionView,
     UncorrectableView,
 )
@@ -49,12 +51,13 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.restrictions.opt_outs import OptOuts
 from meshpacs.node.restrictions.restrictions import Restrictions
 from meshpacs.node.worklist.entry_files import entry_files
+from meshpacs.node.worklist.ordered_studies import OrderedStudies
 from meshpacs.node.worklist.practice_store import PracticeStore
 from meshpacs.query import typed_patient
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
 from meshpacs.query.mixed_studies import COMPARED_TAGS, patient_of
-from meshpacs.query.order import STUDY_DATE, STUDY_TIME
+from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME
 from meshpacs.query.query import Query
 from meshpacs.query.same_person import Ids, compare, compare_records
 
@@ -108,10 +111,13 @@ WHOLE_STUDY = StudyPart()
 class _CheckedValues(Frozen):
     """The values of a correction, and what `PatientCorrectionView` says about them."""
 
-    values: Mapping[int, str]
+    values: Mapping[int, str] | None
     differing: int = 0
     own_alternative: PatientId | None = None
     kept_issuers: tuple[str, ...] = ()
+    orders: tuple[OrderView, ...] = ()
+    of_study: Mapping[str, Mapping[int, str]] = field(default_factory=dict)
+    """The values of those studies that get more than `values`, by UID."""
 
 
 class PatientCorrections(Component):
@@ -129,8 +135,12 @@ class PatientCorrections(Component):
     _gate: Gate
     _absent: AbsentStudies
     _retrievals: Retrievals
+    _orders: OrderedStudies
 
     def __post_init__(self) -> None:
+        self._accessions = AccessionNumbers(
+            self._context.home, self._practice, self._orders, self._decisions
+        )
         self._new_patient = NewPatient(self._context, self._patients, self._corrections.ownership)
 
     async def correct(
@@ -143,6 +153,7 @@ class PatientCorrections(Component):
         confirmed: bool,
         is_listed: bool = False,
         is_merge: bool = False,
+        keeps_person: bool = False,
         local_only: bool = False,
     ) -> PatientCorrectionView:
         """Correct a study, all studies with a Patient ID, or some images of a study.
@@ -151,7 +162,8 @@ class PatientCorrections(Component):
         a dry run. `is_listed` says that the source of a migration lists the studies; no other
         clinic is asked about them then. `is_merge` says that both Patient IDs are linked. The
         link carries restrictions and opt-outs over, and the new ID may have studies under a former
-        name. With `local_only`, no other clinic is asked about the new patient.
+        name. `keeps_person` says that the merge is made, and not taken back: weight and allergies
+        stay. With `local_only`, no other clinic is asked about the new patient.
 
         Raises:
             LocalFault: there is no such study, only others can correct it, two people would be
@@ -166,30 +178,25 @@ class PatientCorrections(Component):
         studies, elsewhere = await self._correctable(found)
         rows = [match for match in found if study_uid_of(match) in studies]
 
-        checked = _CheckedValues({})
+        checked = _CheckedValues(None)
         still_merged: tuple[str, ...] = ()
         if values is None:
-            still_merged = self._still_merged(studies, part)
-            for uid in studies:
-                self._corrections.check_can_withdraw(uid)
+            still_merged = self._check_undo(studies, part)
         elif is_listed or is_merge or local_only:
             checked = await self._check_given(
                 rows, values, local_only=is_listed or local_only, is_merge=is_merge
             )
-            if _replaces_any(rows, values):  # these sources leave out a sex that stays
-                values = {SEX: first_text(rows[0].record, SEX), **values}
         else:
             checked = await self._check_typed(rows, values)
-            values = checked.values
-        selects = {uid: await self._selector(uid, patient_id, part) for uid in studies}
         wanted = {
             uid: PatientCorrection(
                 uid,
-                values,
-                selects[uid],
+                checked.of_study.get(uid, checked.values),
+                await self._selector(uid, patient_id, part),
                 came_from=self._context.node.hex(),
                 scope=part.scope,
                 history=self._corrections.history(uid),
+                keeps_person=keeps_person,
             )
             for uid in studies
         }
@@ -227,6 +234,7 @@ class PatientCorrections(Component):
             kept_issuers=checked.kept_issuers,
             objections_left=left,
             unheard=unheard,
+            orders=checked.orders,
         )
 
     async def _fetch_absent(self, study_uid: str, patient_id: PatientId | None) -> tuple[str, ...]:
@@ -308,7 +316,7 @@ class PatientCorrections(Component):
 
     async def _check_given(
         self,
-        rows: Collection[Match],
+        rows: Sequence[Match],
         values: Mapping[int, str],
         *,
         local_only: bool,
@@ -319,12 +327,14 @@ class PatientCorrections(Component):
         differing = await self._check_one_person(
             rows, values, others, local_only=local_only, is_merge=is_merge
         )
+        if _replaces_any(rows, values):  # these sources leave out a sex that stays
+            values = {SEX: first_text(rows[0].record, SEX), **values}
         return _CheckedValues(values, differing)
 
     async def _check_typed(
         self, rows: Collection[Match], values: Mapping[int, str]
     ) -> _CheckedValues:
-        """Check the values that staff have typed, and add the new patient's issuer and sex."""
+        """Check the values that staff have typed, and add issuer, sex and accession number."""
         new_patient = self._new_patient
         values = await new_patient.with_issuer(rows, values)
         own_id = await new_patient.own_alternative(rows, values)
@@ -341,6 +351,11 @@ class PatientCorrections(Component):
             differing,
             own_alternative=own_id,
             kept_issuers=tuple(sorted(issuers - {"", own_id.issuer})) if own_id else (),
+            orders=await self._accessions.choices(rows, values),
+            of_study={
+                uid: {**await self._accessions.replacement(uid, rows, values), **values}
+                for uid in set(map(study_uid_of, rows))
+            },
         )
 
     async def _selector(
@@ -356,8 +371,13 @@ class PatientCorrections(Component):
             first_text(record, attributes.SOP_INSTANCE_UID) in uids and is_selected(record)
         )
 
-    def _still_merged(self, undone: Collection[str], part: StudyPart) -> tuple[str, ...]:
-        """The other studies of the merges that an undo ends. The undo of a part ends none."""
+    def _check_undo(self, undone: Collection[str], part: StudyPart) -> tuple[str, ...]:
+        """Check that this clinic may undo the corrections of some studies.
+
+        Returns the other studies of the merges that this ends. The undo of a part ends none.
+        """
+        for uid in undone:
+            self._corrections.check_can_withdraw(uid)
         if part.series or part.instances:
             return ()
         return tuple(sorted(self._decisions.identities.merged_with(undone)))
@@ -637,7 +657,11 @@ def _two_people(patient_id: PatientId, other: StudyPatient, *, moved: bool) -> L
 
 
 def typed_values(
-    name: str | None, patient_id: str | None, birth_date: str | None, sex: str | None
+    name: str | None,
+    patient_id: str | None,
+    birth_date: str | None,
+    sex: str | None,
+    accession: str | None = None,
 ) -> dict[int, str]:
     """The values to correct, from user input. None leaves a value as it is.
 
@@ -664,6 +688,8 @@ def typed_values(
         )
     if sex is not None:
         values[SEX] = typed_patient.read_sex(sex)
+    if accession is not None:
+        values[ACCESSION] = accession.strip()
     if not values:
         raise LocalFault(
             "No value to correct is given.",
@@ -674,7 +700,7 @@ def typed_values(
 
 def _query(tag: int, value: str) -> Query:
     tags = PERSON_TAGS | {attributes.STUDY_INSTANCE_UID, STUDY_DATE, STUDY_TIME, DESCRIPTION, SEX}
-    return Query(Level.STUDY, ((tag, (value,)),), returns=tuple(sorted(tags)))
+    return Query(Level.STUDY, ((tag, (value,)),), returns=tuple(sorted({*tags, ACCESSION})))
 
 
 def _is_selected(patient_id: PatientId | None, part: StudyPart, record: Record) -> bool:

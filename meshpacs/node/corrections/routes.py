@@ -52,11 +52,15 @@ async def _correct(
     number: str | None = None,
     birth_date: str | None = None,
     sex: str | None = None,
+    accession: str | None = None,
     undo: bool = False,
     confirmed: bool = False,
 ) -> object:
-    """`patient` is the present Patient ID, `number` the right one. `undo` ignores new values."""
-    values = None if undo else typed_values(name, number, birth_date, sex)
+    """`patient` is the present Patient ID, `number` the right one. `undo` ignores new values.
+
+    `accession` chooses one of the new patient's `orders`, which a preview lists.
+    """
+    values = None if undo else typed_values(name, number, birth_date, sex, accession)
     part = StudyPart(series, instances)
     is_whole_undo = undo and not (patient or part)
     if is_whole_undo and (view := await locked_studies.withdraw(study_uid, confirmed=confirmed)):

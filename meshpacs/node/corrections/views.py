@@ -81,6 +81,15 @@ class UncorrectableView(Frozen):
     """The study's owners."""
 
 
+class OrderView(Frozen):
+    """An order or worklist entry whose accession number a corrected study can get."""
+
+    accession: str
+    date: str
+    """YYYYMMDD, or empty."""
+    description: str
+
+
 class PatientCorrectionView(Frozen):
     """Studies whose patient was corrected, or would be."""
 
@@ -113,6 +122,8 @@ class PatientCorrectionView(Frozen):
     """The patients whose restriction or opt-out ends for a study that becomes another person's."""
     unheard: tuple[str, ...] = ()
     """Clinics that have not said whether they keep studies of the patient that are deleted here."""
+    orders: tuple[OrderView, ...] = ()
+    """If a study goes to another person, and no order is chosen: that person's orders."""
 
 
 class MoveView(Frozen):

@@ -24,6 +24,7 @@ from meshpacs.node.corrections.patient_corrections import SEX, typed_values
 from meshpacs.node.corrections.views import PatientCorrectionView
 from meshpacs.node.patients.person import BIRTH_DATE, patient_id_in
 from meshpacs.query.mixed_studies import patient_of
+from meshpacs.query.order import ACCESSION
 from meshpacs.query.parser import parse_query
 from meshpacs.web.page.forms import Form, read_form
 from meshpacs.web.page.todo.corrections import follow_correction, may_correct
@@ -120,6 +121,8 @@ class PatientCorrectionViews(Views):
             all_studies = {"all": "on"} if "all" in form else {}
             return await self._page(request, typed | all_studies, preview)
         form.check(_changes(preview))
+        if accession := form.get("accession"):
+            values = {**values, ACCESSION: accession}
         await corrections.correct(study, patient, values, confirmed=True)
         opened = request.path_params["study"]
         if is_from_todo(request):
