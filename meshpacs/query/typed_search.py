@@ -62,7 +62,7 @@ class TypedSearch(Frozen):
 
     queries: tuple[Query, ...]
     """The queries for candidates. Each wanted study matches at least one of them."""
-    _words: tuple[str, ...]
+    words: tuple[str, ...]
     _today: date
     _description: tuple[str, ...] = ()
     _referrer: tuple[str, ...] = ()
@@ -73,17 +73,23 @@ class TypedSearch(Frozen):
 
     def has(self, record: Record) -> bool:
         """Whether a candidate that one of the queries has found matches the typed text."""
+        return self.has_fields(record) and self.has_words(record)
+
+    def has_fields(self, record: Record) -> bool:
+        """Whether a study has the typed description and referring physician."""
         description = [fold_text(first_text(record, DESCRIPTION))]
         if not all(any(_is_one_of(f"*{word}*", description)) for word in self._description):
             return False
-        if not all(is_in_name(word, first_text(record, REFERRER)) for word in self._referrer):
-            return False
+        return all(is_in_name(word, first_text(record, REFERRER)) for word in self._referrer)
+
+    def has_words(self, record: Record) -> bool:
+        """Whether a patient or study has the words of the search field."""
         numbers = {fold_text(first_text(record, tag).strip()) for tag in (PATIENT_ID, ACCESSION)}
         present = PatientId(
             stripped_text(record, PATIENT_ID), stripped_text(record, ISSUER_OF_PATIENT_ID)
         )
         numbers |= {fold_text(former) for former, new in self.former_ids if new == present}
-        if any(_is_one_of(" ".join(self._words), numbers)):
+        if any(_is_one_of(" ".join(self.words), numbers)):
             return True
         born = first_text(record, BIRTH_DATE).replace(".", "").strip()
         name = first_text(record, PATIENT_NAME)
@@ -98,7 +104,7 @@ class TypedSearch(Frozen):
                 or is_in_name(word, name)
             )
 
-        readings = {self._words, with_joined_particles(self._words)}
+        readings = {self.words, with_joined_particles(self.words)}
         return any(all(map(has_word, words)) for words in readings)
 
 

@@ -7,9 +7,11 @@ from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.patients.timeline import find_timeline
 from meshpacs.node.readers.grants import Subject
 from meshpacs.query.query import NamedPatient
+from tests.node.local_ids.test_person_search import Page
 from tests.node.readers.practices import ANNA, STUDY, always_hidden_too, image, listed, receive
 from tests.node.readers.test_grants import OWN, has_trace, restart_holder, subject
 from tests.waiting import until
+from tests.web.page.sample_patients import browser
 
 pytestmark = pytest.mark.expensive
 
@@ -75,3 +77,18 @@ async def test_a_clinic_does_not_ask_by_the_former_name_in_another_clinics_study
     await correct_at_west(three, "Dorn^Anna")
     assert await three.west.service.naming.former_names([STUDY]) == {STUDY: ["Muster^Anna"]}
     assert await three.nord.service.naming.former_names([STUDY]) == {}
+
+
+@always_hidden_too
+async def test_the_page_names_a_linked_patient_only_if_the_text_fits_nobody_else(three, tmp_path):
+    sued = three.sued
+    namesake = "PatientName=Holm^Ute", "PatientBirthDate=19800101"
+    await receive(sued, image(OWN, ("PatientName=Holm^Anna", ANNA[1]), "S-1"))
+    await receive(sued, image("1.2.3", namesake, "S-2"))
+    await listed(sued, *ANNA)
+    await sued.service.match_decisions.decide(OWN, STUDY, "dora", same=True)
+    three.let_pass(31)
+    three.let_exchanges_age()
+    page = Page(sued, await browser(sued.service, tmp_path))
+    assert await page.search("Holm") == {OWN, "1.2.3"}
+    assert await page.search("Holm Anna") == {OWN, STUDY}

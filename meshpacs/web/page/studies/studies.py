@@ -23,7 +23,8 @@ from meshpacs.features.reports.needs import NeedMark
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.core.routes import SendEvents
-from meshpacs.node.local_ids.id_search import IdSearch, Listed
+from meshpacs.node.local_ids.id_search import Listed
+from meshpacs.node.local_ids.person_search import PersonSearch, PersonSearches
 from meshpacs.node.outgoing.gate import LinkVisitor
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.sorted_page import FoundStudies
@@ -182,10 +183,12 @@ class Studies(Views):
             return done(request, path, "studies.not_marked", marked=marked, n=skipped)
         return done(request, path, result, n=changed)
 
-    async def _prepared(self, search: Search, states: ReportStates, *, ours: bool) -> IdSearch:
+    async def _prepared(self, search: Search, states: ReportStates, *, ours: bool) -> PersonSearch:
         listed = Listed.STRANGERS if search.lists_strangers else Listed.PATIENT
         typed = states.narrowed(search.read(), ours=ours)
-        return await self._node.id_searches.by_text(typed, listed)
+        node = self._node
+        searches = PersonSearches(node.id_searches, node.patients, node.local_patients, node.naming)
+        return await searches.by_text(typed, listed)
 
     async def _own_studies(self, search: Search) -> set[str]:
         """The UIDs of this clinic's studies on all pages of a list."""
@@ -259,7 +262,7 @@ class Studies(Views):
             typed = await self._prepared(search, states, ours=search.filters.ours)
             found = await search_own_archive(node.finder, typed, search.order)
             strangers = len(typed.strangers)
-            lacks_own_study = await typed.lacks_own_study()
+            lacks_own_study = await typed.by_id.lacks_own_study()
         if addressed:
             self._note_last(request, search)
         usual = sorted(await node.finder.modalities() | self._listed_modalities)
@@ -312,7 +315,7 @@ class Studies(Views):
                     texts_of(request), search, found, states, over=found.ended
                 )
                 listed |= {"strangers": len(typed.strangers), "kept": kept}
-                listed["lacks_own_study"] = await typed.lacks_own_study()
+                listed["lacks_own_study"] = await typed.by_id.lacks_own_study()
                 listed["has_unsought_priors"] = typed.has_unsought_priors
                 parts = {
                     part: self._writer.write(request, f"study_{part}.html", **listed)
