@@ -113,7 +113,7 @@ class IdSearch(Component):
         """Raise `Unavailable` if a search that has listed nothing `lacks_own_study`."""
         if await self.lacks_own_study():
             raise Unavailable(
-                "A study with this Patient ID has another name than the order, and is not listed.",
+                "A study with this Patient ID differs in name from the order, and is not listed.",
                 "It may be the patient's, under an alias. Staff decide that under To do on the "
                 "web page. A search by name finds the study.",
             )

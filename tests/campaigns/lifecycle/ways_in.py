@@ -28,7 +28,7 @@ from tests.web.known_callers import callers_with_token
 
 REGISTRY = FakeAeRegistry(RemoteAe("ARCHIVE", "*"), RemoteAe("VIEWER", "*", local_ids=True))
 
-LEFT_OUT_BY_ORDER = "has another name than the order"
+LEFT_OUT_BY_ORDER = "differs in name from the order"
 """A search fails with this instead of listing nothing, which the other ways must then do."""
 
 

@@ -218,7 +218,7 @@ async def failing_ways(history, staff, keys="PatientID=7"):
     async with web_client(node, folder) as web:
         answer = await web.get(f"/studies?{keys}", "*/*")
     if answer.status_code != 200:
-        assert (answer.status_code, "another name than the order" in answer.text) == (503, True)
+        assert (answer.status_code, "differs in name from the order" in answer.text) == (503, True)
         failing.add("QIDO-RS")
     client = await client_of(history.nord)
     values = dict(key.split("=") for key in keys.split("&"))
@@ -231,11 +231,11 @@ async def failing_ways(history, staff, keys="PatientID=7"):
     for way, words in {"find": ["7"], "find all": ["7", "--with-strangers"]}.items():
         done = await call(run, "--home", str(history.nord.home.folder), "find", *words, *more)
         if done.exception:
-            assert "another name than the order" in done.exception.what
+            assert "differs in name from the order" in done.exception.what
             failing.add(way)
     address = (await staff.post("/studies", {"text": "7"})).headers["location"]
     events = await staff.get(address.replace("/studies", "/studies/found"))
-    if "another name than the order" in json.loads(events.body.splitlines()[-1])["state"]:
+    if "differs in name from the order" in json.loads(events.body.splitlines()[-1])["state"]:
         failing.add("page")
     return failing
 
@@ -255,7 +255,7 @@ async def test_an_empty_search_fails_by_each_way_until_staff_have_answered(histo
     await history.play("exam alias, order karl")
     staff = await browser(history.nord.service, history.folder)
     assert await failing_ways(history, staff) == ALL_WAYS
-    assert await listed(staff) == (["A study has another name than the order"], 1)
+    assert await listed(staff) == (["A study differs in name from the order"], 1)
     page = (await staff.get("/todo")).body.decode()
     assert all(text in page for text in ("Notfall", "Ordered for:", "Brandt"))
     assert (await staff.get("/patients/1.1/correct?todo")).status == 200
@@ -289,5 +289,5 @@ async def test_an_order_that_leaves_out_a_study_of_a_shared_issuer_fails_the_ret
     sued = await history.mesh.member("Sued", history.nord, issuer="NORD")
     await store(sued, "CT", history._study("alias", "Sued", days_ago(0)))
     await history.play("order karl")
-    with pytest.raises(RetrievalFailed, match="ANOTHER NAME"):
+    with pytest.raises(RetrievalFailed, match=OTHER_NAME):
         await retrieved(history.nord, "7")
