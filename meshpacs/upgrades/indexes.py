@@ -48,6 +48,11 @@ BEFORE_0_7_0 = (
     "DELETE FROM lost_studies WHERE study_uid NOT IN (SELECT study_uid FROM losses)",
 )
 
+BEFORE_0_10_0 = (
+    # It ended a study's mark for any image. `end_mark_for` now leaves out screen captures.
+    "DROP TRIGGER IF EXISTS need_renewed",
+)
+
 FORMAT_OF_0_10_0 = 4
 
 
@@ -86,8 +91,8 @@ def _complete(tx: IndexTransaction) -> None:
         _complete_oldest_tables(con, set(facts))
     if facts.get("format", 0) < FORMAT_OF_0_10_0:
         _queue_former_patients(con)
-        # It ended a study's mark for any image. `end_mark_for` now leaves out screen captures.
-        con.execute("DROP TRIGGER IF EXISTS need_renewed")
+        for statement in BEFORE_0_10_0:
+            con.execute(statement)
     _add_patient_alternatives(con)
     con.execute(MARK_FORMAT)
 

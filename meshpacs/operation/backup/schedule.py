@@ -75,7 +75,8 @@ class BackupSchedule:
         """Whether a backup was tried since the start. An earlier failure delays no attempt."""
         self.progress: tuple[int, int] | None = None
         """The copied images of the running backup, and their total; None if none is running."""
-        delay_s = 0 if is_inherited(home, Path(self._folder)) else POLL_S
+        # After a restart or an update, `health` must not report a failure that has ended.
+        delay_s = 0 if self.failure or is_inherited(home, Path(self._folder)) else POLL_S
         self.worker = Worker(
             "backups", self._back_up_if_due, POLL_S, delay_s=delay_s, own_event="backup_failed"
         )
