@@ -31,6 +31,10 @@ _IS_ORIGIN = (
 )
 """SQL condition: the node in parameter 2, which is this one, has received more than additions."""
 
+_HAS_BIRTH_DAY = (
+    "birth_date = ?1 OR study IN (SELECT study FROM patient_alternatives WHERE birth_date = ?1)"
+)
+
 
 class IndexedPatient(NamedTuple):
     """The patient in one row of the table of studies."""
@@ -42,6 +46,8 @@ class IndexedPatient(NamedTuple):
     name: str
     patient_id: str
     former_names: tuple[FormerName, ...] = ()
+    alternatives: tuple["IndexedPatient", ...] = ()
+    """The same person as other images of the study have her, as after a fixed typing error."""
 
     def described_by(self, record: Record) -> "IndexedPatient":
         """This row with the patient of a record."""
@@ -51,6 +57,7 @@ class IndexedPatient(NamedTuple):
             name=name,
             patient_id=stripped_text(record, PATIENT_ID),
             former_names=self.former_names if name == self.name else (),
+            alternatives=(),
         )
 
 
@@ -173,7 +180,7 @@ def indexed_patients(
 ) -> list[IndexedPatient]:
     """The patients of the studies that have one of these UIDs or birth days, or have changed."""
     tests: list[tuple[str, object]] = [("study_uid = ?", uid) for uid in study_uids]
-    tests += [("birth_date = ?", day) for day in birth_days]
+    tests += [(_HAS_BIRTH_DAY, day) for day in birth_days]
     tests += [] if changed_after is None else [("changed > ?", changed_after)]
     found = []
     for test, value in tests:
@@ -187,5 +194,8 @@ def indexed_patients(
             number = stripped_text(record, PATIENT_ID)
             born = day if isinstance(day, int) else 0
             former = former_names(unpack_correction(correction), name) if correction else ()
-            found.append(IndexedPatient(row, uid, born, name, number, former))
+            patient = IndexedPatient(row, uid, born, name, number, former)
+            others = con.execute("SELECT record FROM patient_alternatives WHERE study = ?", (row,))
+            alternatives = (patient.described_by(record | unpack(values)) for (values,) in others)
+            found.append(patient._replace(alternatives=tuple(alternatives)))
     return found

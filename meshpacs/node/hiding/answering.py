@@ -233,6 +233,7 @@ class HiddenAnswers(Component):
                 is_here = bool(context.archive.indexed_patients([uid])) and takes_part(uid)
                 return {name_exchange.study_token(uid)} if is_here else set()
             patients = context.archive.indexed_patients((), days)
+            patients += [other for patient in patients for other in patient.alternatives]
             patients += (_patient_of(uid, record) for uid, record in lost.items())
             return {
                 token

@@ -92,3 +92,20 @@ async def test_the_page_names_a_linked_patient_only_if_the_text_fits_nobody_else
     page = Page(sued, await browser(sued.service, tmp_path))
     assert await page.search("Holm") == {OWN, "1.2.3"}
     assert await page.search("Holm Anna") == {OWN, STUDY}
+
+
+@always_hidden_too
+@pytest.mark.parametrize(
+    ("later", "is_found"),
+    [
+        (("PatientName=Mustter^Anna", ANNA[1]), True),
+        ((ANNA[0], "PatientBirthDate=19700215"), True),
+        (("PatientName=Fremd^Otto", "PatientBirthDate=19550101"), False),
+    ],
+)
+async def test_a_study_is_found_by_each_spelling_of_its_patient_but_not_by_a_second_person(
+    three, later, is_found
+):
+    await receive(three.west, image(OWN, ANNA, "W-1", 2))
+    await receive(three.west, image(OWN, later, "W-1", 3))
+    assert (OWN in await listed(three.sued, *later)) == is_found
