@@ -137,6 +137,12 @@ async def find_timeline(patients: Patients, study_uid: str, *, is_asked: bool = 
     return timeline
 
 
+async def find_timeline_here(patients: Patients, study_uid: str) -> Timeline:
+    """Like `find_timeline`, in this archive alone: no member learns who the patient is."""
+    people = await patients.with_all_names([await patients.person_of(study_uid)])
+    return (await _find_timelines(patients, people, None, local_only=True))[0]
+
+
 async def find_timelines(
     patients: Patients,
     people: Sequence[Person],
@@ -161,6 +167,7 @@ async def _find_timelines(
     *,
     is_asked: bool = False,
     by_name: bool = True,
+    local_only: bool = False,
 ) -> list[Timeline]:
     """Search for these people's studies, and judge each study's relation to each of them.
 
@@ -176,8 +183,8 @@ async def _find_timelines(
         )
         return await find(people[:half]) + await find(people[half:])
     unasked = not_asked.clinics if not_asked else ()
-    local_only = bool(unasked)
-    if not_asked:
+    local_only |= bool(unasked)
+    if not_asked or local_only:
         names = patients.granted(described)
     else:  # this gives the clinic a grant for each name, within the daily limit
         names = await patients.name(described, is_asked=is_asked)

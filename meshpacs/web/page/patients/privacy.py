@@ -24,7 +24,7 @@ from meshpacs.node.corrections.series_moves import new_study_for
 from meshpacs.node.corrections.wording import move_findings
 from meshpacs.node.erasure.reasons import EraseReason, HoldReason
 from meshpacs.node.patients.person import study_uid_of
-from meshpacs.node.patients.timeline import Timeline, find_timeline
+from meshpacs.node.patients.timeline import Timeline, find_timeline_here
 from meshpacs.node.patients.views import Relation
 from meshpacs.node.restrictions.objections import Objections
 from meshpacs.query.delivery import is_uid
@@ -81,7 +81,7 @@ class PrivacyViews(Views):
         """
         node = self._node
         uid = _study_in(request)
-        timeline = await find_timeline(node.patients, uid)
+        timeline = await find_timeline_here(node.patients, uid)
         person = timeline.person
         own = await own_patient_id(node, person)
         restrictions = [
@@ -224,7 +224,9 @@ class PrivacyViews(Views):
             view = await erasures.erase(uid, reason, series=series, confirmed=True)
         elif reason == EraseReason.REQUESTED:
             with suppress(MeshError):  # a mixed or withheld study has no timeline
-                unconfirmed = await self._unconfirmed(await find_timeline(self._node.patients, uid))
+                unconfirmed = await self._unconfirmed(
+                    await find_timeline_here(self._node.patients, uid)
+                )
         return self._writer.page(
             request,
             "erase.html",
