@@ -372,6 +372,7 @@ PATIENTS = {
     "hold": Keys(holds=Keys(HoldView)),
     "delete": Keys(DeleteView, names=None, copies=STUDY_COPIES, unheard=UNHEARD_HOLDERS),
     "delete --older-than, delete --until-free": Keys(OldStudiesView),
+    "delete --cancel": Keys(cancelled="The number of waiting studies that now stay."),
     "erase": Keys(
         EraseView, names=None, copies=STUDY_COPIES, unheard=UNHEARD_HOLDERS, unsupporting=MEMBER
     ),

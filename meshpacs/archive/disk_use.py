@@ -45,7 +45,8 @@ class DiskUse(Frozen, kw_only=True):
     def _remedies(self) -> list[str]:
         """The remedies of the parts that matter, the largest part first."""
         own = phrase(
-            "Delete old studies that other clinics keep: `meshpacs delete --older-than DAYS`."
+            "Delete old studies that other clinics keep: `meshpacs delete --older-than DAYS`, or "
+            "automatically with archive.delete_until_free_gb."
         )
         copies = phrase(
             "A copy goes within three days if enough other clinics keep its study: ask them to "

@@ -28,11 +28,11 @@ class Reader(NamedTuple):
     def __call__(self, ctx: click.Context, option: click.Parameter, value: Any) -> Any:
         if isinstance(value, tuple):
             return tuple(
-                entry for text in value for entry in _entries(self._read(ctx, option, text))
+                entry for text in value for entry in _entries(self.read_one(ctx, option, text))
             )
-        return value and self._read(ctx, option, value)
+        return value and self.read_one(ctx, option, value)
 
-    def _read(self, ctx: click.Context, option: click.Parameter, text: str) -> Clean:
+    def read_one(self, ctx: click.Context, option: click.Parameter, text: str) -> Clean:
         try:
             # An empty list stays an entry: `--series ""` must not come to mean all series.
             clean = self.read(text) or text
@@ -92,6 +92,18 @@ def amount(_ctx: click.Context, _option: click.Parameter, text: str | None) -> f
         raise click.BadParameter(str(fault)) from None
     except ValueError:
         raise click.BadParameter(f"{text!r} is not a number.") from None
+
+
+def age(ctx: click.Context, option: click.Parameter, text: str | None) -> int | None:
+    """The `callback` of an option that takes an age, as days."""
+    reader = Reader(lambda text: str(days.read_age(text, today())))
+    return None if text is None else int(str(reader.read_one(ctx, option, text)))
+
+
+def gigabytes(ctx: click.Context, option: click.Parameter, text: str | None) -> float | None:
+    """The `callback` of an option that takes a size, as GB."""
+    reader = Reader(lambda text: f"{numbers.read_gigabytes(text):.12g}")
+    return None if text is None else float(str(reader.read_one(ctx, option, text)))
 
 
 def read_query(text: str) -> str:

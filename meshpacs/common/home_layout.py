@@ -210,6 +210,9 @@ class HomeLayout:
     archive_id = HomeFile("archive.id", "recognizes the folder of the images", NO, ANEW, NONE)
     images_path = HomeFile("images.path", "`archive.images`, as it was last used", NO, FAILS, NONE)
     replaced = HomeFile("archive.replaced", "mark: an empty archive was accepted", NO, UNREAD, NONE)
+    waiting_deletions = HomeFile(
+        "waiting-deletions.json", "studies whose deletion is confirmed", NO, ANEW, NONE
+    )
     unreadable = HomeFile(
         "unreadable.json", "images that could not be read, and why", NO, ANEW, NONE
     )

@@ -89,6 +89,28 @@ def read_day(text: str, today: date, *, ahead: bool = False) -> date:
     return _only_day(text, days)
 
 
+def read_age(text: str, today: date) -> int:
+    """Read an age as days: `730`, `730d`, `2y` or a past date with its year.
+
+    Minutes and hours are refused, as `6m` is probably meant to be months.
+
+    Raises:
+        LocalFault: it is no age, or is ambiguous.
+    """
+    written = plain(text).lower()
+    if found := re.fullmatch(r"([0-9]{1,9}) ?(?:d|days?|tage?n?|)", written):
+        return int(found[1])
+    if found := re.fullmatch(r"([0-9]{1,3}) ?(?:y|yrs?|years?|jahre?n?)", written):
+        day = 28 if (today.month, today.day) == (2, 29) else today.day
+        return (today - today.replace(year=today.year - int(found[1]), day=day)).days
+    if possible_days(text) and (age := (today - read_day(text, today)).days) >= 0:
+        return age
+    raise LocalFault(
+        "{text!r} is not an age.",
+        "Write it like 730, 730d or 2y, or give a past date such as 2025-01-31.",
+    ).format(text=text)
+
+
 def birth_days(text: str, today: date) -> tuple[date, ...]:
     """The birth dates that a text can mean."""
     return tuple(day for day in possible_days(text) if day <= today)

@@ -77,10 +77,10 @@ AFTER_A_FAULT = {
 
 ELSEWHERE = {
     H.logs, H.images_path, H.s3_key_entered, H.unreleased, H.opt_outs_file, H.compaction,
-    H.public_address, H.local_senders,
+    H.public_address, H.local_senders, H.waiting_deletions,
 }  # fmt: skip
-"""Those that need Windows, a second disk, a router, an earlier release or a week, or end with
-`s3 move`."""
+"""Those that need Windows, a second disk, a router, a third clinic, an earlier release or a week,
+or end with `s3 move`."""
 
 
 def quiet(*_):

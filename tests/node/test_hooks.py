@@ -76,7 +76,8 @@ OTHERS = {
         Results.problems Rejections.problems S3Service.problems ImageRepair.problems missing_issuer
         Replicator.policy_problems Migration.problems BackupSchedule.problems Collections.problems
         Notifier.problems MemberActivity.problems SetBack.problems RestoredHome.problems
-        OwnStudies.problems Absences.forecast Gaps.problems <lambda> <lambda>
+        BackgroundDeletion.problems OwnStudies.problems
+        Absences.forecast Gaps.problems <lambda> <lambda>
         holders_without_archive unknown_members retirement_note shared_issuer former_issuer
         damaged_images backup_age replaced_archive unsent_entries databases_on_share two_patients
         Emergencies.problems Handovers.problems Consents.problems only_copies Compaction.problems

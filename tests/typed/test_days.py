@@ -5,7 +5,7 @@ from datetime import date
 import pytest
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.typed.days import read_day
+from meshpacs.typed.days import read_age, read_day
 
 TODAY = date(2026, 12, 23)
 
@@ -43,3 +43,24 @@ def test_a_missing_year_or_century_is_the_nearest_or_the_next(text, near, ahead)
 def test_what_is_not_exactly_one_day_is_refused(text, cause):
     with pytest.raises(LocalFault, match=cause):
         read_day(text, TODAY)
+
+
+@pytest.mark.parametrize(
+    ("text", "days"),
+    [
+        ("0", 0), ("730", 730), ("20250101", 20250101), ("730d", 730), ("30 Tage", 30),
+        ("2y", 730), ("3 Years", 1096), ("2026-12-20", 3), ("20.12.26", 3),
+    ],
+)  # fmt: skip
+def test_an_age_is_days_years_or_a_past_date(text, days):
+    assert read_age(text, TODAY) == days
+
+
+def test_a_year_before_a_leap_day_is_no_shorter_than_a_year():
+    assert read_age("1y", date(2028, 2, 29)) == 366
+
+
+@pytest.mark.parametrize("text", ["", "6m", "6M", "12h", "-1", "1.5", "1.5y", "today", "1.1.2030"])
+def test_an_age_that_could_select_far_too_much_is_refused(text):
+    with pytest.raises(LocalFault, match="not an age"):
+        read_age(text, TODAY)

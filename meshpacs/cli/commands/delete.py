@@ -8,7 +8,7 @@ from meshpacs.cli.node_command import Answer, Output, node_command
 from meshpacs.cli.options import yes_option
 from meshpacs.cli.output import Json, ask, progress_events
 from meshpacs.cli.restore_warning import restore_warning
-from meshpacs.cli.typed_options import amount
+from meshpacs.cli.typed_options import age, gigabytes
 from meshpacs.common.quantities import size
 from meshpacs.node.core.home import Home
 
@@ -29,16 +29,17 @@ EXPIRED_AT_ONCE = 2_800
 @click.argument("study_uid", required=False)
 @click.option(
     "--older-than",
-    type=click.IntRange(0),
-    metavar="DAYS",
-    help="Delete own studies whose date is more than this many days ago.",
+    callback=age,
+    metavar="AGE",
+    help="Delete own studies whose date is longer ago: days, such as 730 or 730d, 2y, or a date.",
 )
 @click.option(
     "--until-free",
-    callback=amount,
-    metavar="GB",
-    help="Delete own studies, oldest first, until this many GB of the disk are free.",
+    callback=gigabytes,
+    metavar="SIZE",
+    help="Delete own studies, oldest first, until this much of the disk is free: GB, or 1.5TB.",
 )
+@click.option("--cancel", is_flag=True, help="Keep the studies that still wait for their deletion.")
 @click.option("--preview", is_flag=True, help="Only show what would be deleted.")
 @click.option(
     "--even-if-last", is_flag=True, help="Also delete images of which no other clinic has a copy."
@@ -49,6 +50,7 @@ def delete(
     *,
     older_than: int | None,
     until_free: float | None,
+    cancel: bool,
     preview: bool,
     even_if_last: bool,
     yes: bool,
@@ -62,12 +64,17 @@ def delete(
         meshpacs delete 1.2.826.0.1.17
 
     --older-than and --until-free make room. They take only own studies of which `copies.least`
-    other clinics keep a verified copy. If a copy is lacking, it is made first, and the study goes
-    when you repeat the command. It exits with 1 if too little can become free.
+    other clinics keep a verified copy. If a copy is lacking, the node has it made, and then deletes
+    the study by itself. The command exits with 1 if too little can become free.
 
-        meshpacs delete --older-than 730 --until-free 200
+        meshpacs delete --older-than 2y --until-free 200GB
     """
     makes_room = older_than is not None or until_free is not None
+    if cancel:
+        if makes_room or study_uid is not None or preview:
+            raise click.UsageError("--cancel takes no study, selection or --preview.")
+        yield from _cancel(Client(home))
+        return
     if makes_room == (study_uid is not None):
         raise click.UsageError("Give either a STUDY_UID, or --older-than or --until-free.")
     if makes_room and even_if_last:
@@ -92,6 +99,13 @@ def delete(
     deleted = client.post("/v1/delete", body | {"confirmed": True}, answer_s=None)
     yield Answer(deleted)
     yield from sentences(deleted)
+
+
+def _cancel(client: Client) -> Output:
+    document = client.post("/v1/delete/cancel")
+    yield Answer(document)
+    count = document["cancelled"]
+    yield f"Cancelled the deletion of {count_studies(count)}." if count else "No deletion waits."
 
 
 def _delete_old(client: Client, selection: Json, *, preview: bool, yes: bool) -> Output:
@@ -139,6 +153,8 @@ def _old_sentences(view: Json) -> list[str]:
         lines.append(texts["lacking"].format(size=size(view["lacking_bytes"])))
     if view["oldest"]:
         lines.append(texts["backup"].format(days=view["backup_days"], day=view["in_backup_until"]))
+    if done and view["waiting"]:
+        lines.append("`meshpacs health` shows what is left; `meshpacs delete --cancel` keeps that.")
     return lines
 
 

@@ -101,13 +101,14 @@ class CoordinatorLeases(LeaseRows):
             )
             self._update([number])
 
-    def replace_own(self, study_uid: str) -> None:
-        """Have one more copy of an own study made, so that a user can delete the one here."""
-        number = self._number(study_uid)
-        if number is not None:
-            self._to_be_deleted.add(study_uid)
-            self._con.execute("DELETE FROM lowered WHERE study_uid = ?", (study_uid,))
-            self._update([number])
+    def replace_own(self, *study_uids: str) -> None:
+        """Have one more copy made of these own studies, which are to be deleted, and no others."""
+        changed = self._to_be_deleted.symmetric_difference(study_uids)
+        self._to_be_deleted = set(study_uids)
+        added = [(uid,) for uid in changed.intersection(study_uids)]
+        self._con.executemany("DELETE FROM lowered WHERE study_uid = ?", added)
+        numbers = map(self._number, sorted(changed))
+        self._update([number for number in numbers if number is not None])
 
     def set_proved(self, holder: NodeId, study_uid: str, *, proved: bool) -> None:
         """Note whether a holder has proved that it has its copy.

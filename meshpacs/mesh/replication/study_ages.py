@@ -60,6 +60,13 @@ class StudyAges:
         )
         return next((int(day) for (day,) in rows), None)
 
+    def days_and_arrivals(self) -> dict[str, tuple[int, int]]:
+        """The `day` of each own study, and the day on which its last instance has arrived."""
+        rows = self._con.execute(
+            "SELECT study_uid, day, changed_s / ? FROM ages JOIN studies USING (study)", (DAY_S,)
+        )
+        return {uid: (day, arrival) for uid, day, arrival in rows}
+
     def dates(self, study_uids: Iterable[str]) -> dict[str, int]:
         """The day of each study's date, or of its receipt if that is earlier, as far as known."""
         select = "SELECT date_day FROM studies JOIN ages USING (study) WHERE study_uid = ?"

@@ -16,7 +16,7 @@ from meshpacs.node.core.home import Home
 from meshpacs.node.core.pending_changes import record_change
 from meshpacs.typed.lists import read_list, read_words
 from meshpacs.typed.modalities import read_modality
-from meshpacs.typed.numbers import read_number
+from meshpacs.typed.numbers import read_gigabytes, read_number
 from meshpacs.typed.speed_limits import clean_limits
 from meshpacs.typed.times import read_time
 from meshpacs.typed.weekly_hours import read_weekdays
@@ -152,6 +152,8 @@ def typed_value(key: str, text: str, members: Iterable[str] = ()) -> Value:
             return clean_limits(text)
         if kind == "modality":
             return text and read_modality(text)
+        if kind == "size":
+            return read_gigabytes(text)
         if kind == "days":
             return read_weekdays(" ".join(read_list(text)))
         if isinstance(default, tuple):

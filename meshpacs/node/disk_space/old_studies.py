@@ -4,25 +4,27 @@ A study goes only if `copies.least` other clinics have leases on exactly the ins
 here, and each of them has just read them all. It also passes the checks of `LocalDeletion`. Nobody
 looks at the single study, so work in progress keeps it, too.
 
-The copy here is usually one of the `copies.least`. Then the first run has another one made, and a
-later run deletes the study.
+The copy here is usually one of the `copies.least`. Then another one is made first. Meanwhile the
+study is among the `WaitingStudies`, and `BackgroundDeletion` deletes it.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection
 from datetime import date, datetime, timedelta
 from functools import partial
 from math import inf
 
 import trio
 
-from meshpacs.common.errors import LocalFault, ungrouped
+from meshpacs.common.backoff import Backoff
+from meshpacs.common.errors import LocalFault, MeshError, ungrouped
 from meshpacs.common.ids import DAY_S, NodeId
-from meshpacs.common.instances import study_root
+from meshpacs.common.instances import InstanceEntry, study_root
 from meshpacs.common.limits import RECOVERABLE_S
-from meshpacs.common.structs import Component, Frozen
+from meshpacs.common.structs import Component, Frozen, Mutable, field
 from meshpacs.mesh.replication.coordinator_leases import LeasedElsewhere
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.disk_space.views import KeptFor, OldStudiesView
+from meshpacs.node.disk_space.waiting_studies import WaitingStudies, WaitingStudy
 from meshpacs.node.erasure.legal_holds import LegalHolds
 from meshpacs.node.erasure.local_deletion import LastCopy, LocalDeletion
 from meshpacs.node.erasure.retention import Retained
@@ -33,6 +35,9 @@ from meshpacs.node.study_state.holdings import Holdings
 
 AT_ONCE = 4
 """Studies that the holders verify at the same time."""
+
+REFUSED_S = Backoff(300, DAY_S, factor=4)
+"""Pauses until the background has the holders verify a study again that had to stay."""
 
 EPOCH = date(1970, 1, 1)
 
@@ -50,9 +55,31 @@ class AgeOrSize(Frozen, kw_only=True):
     """With `most`, this keeps a deletion within what its preview has shown."""
 
 
-class _Study(Frozen):
-    day: date
+class OldStudy(Frozen):
+    day: date | None
+    """The study's date, if it was read."""
     leased: LeasedElsewhere
+
+
+class Run(Mutable):
+    """The limits and results of one deletion or preview."""
+
+    view: OldStudiesView
+    wanted_bytes: float = inf
+    most: float = inf
+    on_progress: OnProgress | None = None
+    is_wanted: Callable[[str], bool] | None = None
+    """Only in the background: whether a study is still to go."""
+    deleted: set[str] = field(default_factory=set)
+    waiting: dict[str, WaitingStudy] = field(default_factory=dict)
+    has_yielded: bool = False
+    """Whether a run in the background has ended early, for a user's."""
+
+
+class _Refusal(Frozen):
+    reason: KeptFor
+    until_s: float
+    repeats: int
 
 
 class _KeptError(LocalFault):
@@ -73,8 +100,12 @@ class OldStudies(Component):
     _kept_inside: Callable[[], Collection[str]]
 
     def __post_init__(self) -> None:
-        self._deleting = trio.Lock()
+        self.deleting = trio.Lock()
         """Two runs at once would each free the whole missing space."""
+        self.waiting = WaitingStudies(self._context.home)
+        self._chosen: Collection[str] = ()
+        """The studies that wait for a further copy because of the setting."""
+        self._refusals: dict[str, _Refusal] = {}
 
     async def preview(self, selection: AgeOrSize) -> OldStudiesView:
         """Count the studies that `delete` would take, by the leases; no member is asked.
@@ -83,70 +114,99 @@ class OldStudies(Component):
             LocalFault: the selection is invalid, or replication is off.
             Unavailable: the disk is failing.
         """
-        return await self._run(selection, None, confirmed=False)
+        return (await self._run(selection, None, confirmed=False)).view
 
     async def delete(
         self, selection: AgeOrSize, on_progress: OnProgress | None = None
     ) -> OldStudiesView:
-        """Delete the selected studies, oldest first. Raises like `preview`."""
-        async with self._deleting:
-            return await self._run(selection, on_progress, confirmed=True)
+        """Delete the selected studies, oldest first, now or later. Raises like `preview`."""
+        async with self.deleting:
+            run = await self._run(selection, on_progress, confirmed=True)
+            await self.waiting.change(run.waiting, run.deleted)
+            await self.have_copied()
+        return run.view
+
+    async def have_copied(self, chosen: Collection[str] | None = None) -> None:
+        """Ask for further copies of the waiting studies, and of the setting's latest choice."""
+        if chosen is not None:
+            self._chosen = chosen
+        if self._copies.store is not None:
+            await self._copies.replace_own(*self.waiting.now, *self._chosen)
+
+    def new_view(self, *, confirmed: bool) -> OldStudiesView:
+        return OldStudiesView(
+            deleted=confirmed,
+            least=self._context.config.config.copies_least,
+            in_backup_until=str(self._today() + timedelta(seconds=RECOVERABLE_S)),
+            backup_days=RECOVERABLE_S // DAY_S,
+        )
+
+    def _today(self) -> date:
+        return datetime.fromtimestamp(self._context.clock.wall_s()).astimezone().date()
 
     async def _run(
         self, selection: AgeOrSize, on_progress: OnProgress | None, *, confirmed: bool
-    ) -> OldStudiesView:
+    ) -> Run:
         context = self._context
         self._check_selection(selection)
-        today = datetime.fromtimestamp(context.clock.wall_s()).astimezone().date()
-        studies = await self._oldest_first(selection, today)
-        keeps = await self._standing_reasons()
-        wanted_bytes = inf
+        last = (selection.newest or date.max).toordinal()
+        if selection.older_than_days is not None:
+            last = min(last, self._today().toordinal() - selection.older_than_days - 1)
+        studies = await self.own_studies(last)
+        run = Run(self.new_view(confirmed=confirmed), on_progress=on_progress)
         if selection.free_gb is not None:
             free_bytes = await context.executor.read(context.archive.disk.free_bytes)
-            wanted_bytes = selection.free_gb * 10**9 - free_bytes
-        most = inf if selection.most is None else selection.most
-        view = OldStudiesView(
-            deleted=confirmed,
-            was_enough_free=wanted_bytes <= 0,
-            least=context.config.config.copies_least,
-            in_backup_until=str(today + timedelta(seconds=RECOVERABLE_S)),
-            backup_days=RECOVERABLE_S // DAY_S,
-        )
+            run.wanted_bytes = selection.free_gb * 10**9 - free_bytes
+            run.view.was_enough_free = run.wanted_bytes <= 0
+        if selection.most is not None:
+            run.most = selection.most
+        await self.take(studies, run)
+        return run
+
+    async def take(self, candidates: Collection[OldStudy], run: Run) -> None:
+        """Take studies in this order, up to the run's limits. A deletion needs `deleting`."""
+        keeps = await self._standing_reasons() if candidates else {}
+        studies = iter(candidates)
+        view = run.view
 
         # Studies count as soon as a task takes them, so that the others take none too many.
         taken = taken_bytes = 0
 
         async def work() -> None:
             nonlocal taken, taken_bytes
-            while taken_bytes < wanted_bytes and taken < most and (study := next(studies, None)):
+            while taken_bytes < run.wanted_bytes and taken < run.most:
+                if run.is_wanted and self.deleting.statistics().tasks_waiting:
+                    run.has_yielded = True
+                if run.has_yielded or not (study := next(studies, None)):
+                    return
                 taken += 1
                 taken_bytes += study.leased.bytes
                 try:
                     await trio.lowlevel.checkpoint()
-                    await self._take(study, keeps, view)
+                    await self._take(study, keeps, run)
                 except LocalFault as fault:
                     taken -= 1
                     taken_bytes -= study.leased.bytes
                     reason = _reason_of(fault)
                     view.kept[reason] = view.kept.get(reason, 0) + 1
                 else:
-                    view.note_day(str(study.day))
-                    if on_progress is not None:
+                    if study.day:
+                        view.note_day(str(study.day))
+                    if run.on_progress is not None:
                         async with reporting:
-                            await on_progress(view)
+                            await run.on_progress(view)
 
         reporting = trio.Lock()
         with ungrouped():
             async with trio.open_nursery() as nursery:
                 for _ in range(AT_ONCE):
                     nursery.start_soon(work)
-        if wanted_bytes < inf:
-            view.lacking_bytes = max(0, round(wanted_bytes) - taken_bytes)
+        if run.wanted_bytes < inf:
+            view.lacking_bytes = max(0, round(run.wanted_bytes) - taken_bytes)
         if KeptFor.COPIES in view.kept:
-            view.unreachable = self._unreachable_holders()
-        return view
+            view.unreachable = self.unreachable_holders()
 
-    def _unreachable_holders(self) -> tuple[str, ...]:
+    def unreachable_holders(self) -> tuple[str, ...]:
         """The names of the unreachable clinics that have copies, or could take them."""
         context = self._context
         allowed = context.own_allowed_holders()
@@ -171,23 +231,20 @@ class OldStudies(Component):
                 "Lower archive.s3_cache_gib, or delete by age.",
             )
 
-    async def _oldest_first(self, selection: AgeOrSize, today: date) -> Iterator[_Study]:
-        """This clinic's studies that are here and old enough."""
+    async def own_studies(self, last: float = inf) -> list[OldStudy]:
+        """This clinic's studies that are here, oldest first, up to the date with this ordinal."""
         leased = await self._copies.leased_elsewhere()
-        last = (selection.newest or date.max).toordinal()
-        if selection.older_than_days is not None:
-            last = min(last, today.toordinal() - selection.older_than_days - 1)
 
-        def read() -> list[_Study]:
+        def read() -> list[OldStudy]:
             days = self._context.archive.study_days(study.study_uid for study in leased)
             studies = [
-                _Study(EPOCH + timedelta(days=day), study)
+                OldStudy(EPOCH + timedelta(days=day), study)
                 for study in leased
                 if (day := days[study.study_uid]) is not None and EPOCH.toordinal() + day <= last
             ]
-            return sorted(studies, key=lambda study: study.day)
+            return sorted(studies, key=lambda study: study.day or EPOCH)
 
-        return iter(await self._context.executor.read(read))
+        return await self._context.executor.read(read)
 
     async def _standing_reasons(self) -> dict[str, KeptFor]:
         """The studies that are kept whatever their copies are, as far as lists name them."""
@@ -211,24 +268,31 @@ class OldStudies(Component):
     async def _in_work(self) -> set[str]:
         return {uid for studies in self._context.hooks.open_work for uid in await studies()}
 
-    async def _take(self, study: _Study, keeps: dict[str, KeptFor], view: OldStudiesView) -> None:
-        """Count a study. Unless this is a preview, delete it or have it copied.
+    async def _take(self, study: OldStudy, keeps: dict[str, KeptFor], run: Run) -> None:
+        """Count a study. Unless this is a preview, delete it if it has its copies.
 
         Raises:
             LocalFault: it stays.
         """
         leased = study.leased
         uid = leased.study_uid
-        least = self._context.config.config.copies_least
-        if self._deletion.retention.keeps_all_of(study.day):  # spares reading its patient
-            raise _KeptError(KeptFor.RETENTION)
+        view = run.view
+        if study.day and self._deletion.retention.keeps_all_of(study.day):
+            raise _KeptError(KeptFor.RETENTION)  # without reading its patient
+        if run.is_wanted and not run.is_wanted(uid):
+            raise _KeptError(KeptFor.WORK)
+        refusal = self._refusals.get(uid)
+        if run.is_wanted and refusal and trio.current_time() < refusal.until_s:
+            raise _KeptError(refusal.reason)
         if uid in keeps:
             raise _KeptError(keeps[uid])
         if self._holds.is_held(uid):
             raise _KeptError(KeptFor.HOLD)
         holders = [holder for holder in leased.holders if self._copies.is_online(holder)]
-        waits = len(holders) < least
-        if waits and not await self._copies.can_replace_own(leased):
+        waits = len(holders) < max(view.least, self._context.config.config.copies_least)
+        as_now = WaitingStudy(leased.root, leased.bytes)
+        is_repeated = not run.is_wanted and self.waiting.now.get(uid) == as_now
+        if waits and not is_repeated and not await self._copies.can_replace_own(leased):
             raise _KeptError(KeptFor.COPIES)
         await self._check_only_ours(uid)
         entries = await self._context.executor.read(self._context.archive.study_entries, uid)
@@ -237,22 +301,40 @@ class OldStudies(Component):
         if waits or not view.deleted:
             await self._deletion.check_deletable(uid)
         else:
-            await self._deletion.delete_with(
-                Holdings(dict.fromkeys(holders, entries)),
-                uid,
-                entries,
-                confirmed=True,
-                copies=least,
-                last_check=partial(self._check_again, leased, holders),
-            )
+            await self._delete(leased, holders, entries, run)
         if waits:
-            if view.deleted:
-                await self._copies.replace_own(uid)
+            run.waiting[uid] = as_now
             view.waiting += 1
             view.waiting_bytes += leased.bytes
         else:
             view.studies += 1
             view.bytes += leased.bytes
+
+    async def _delete(
+        self,
+        leased: LeasedElsewhere,
+        holders: Collection[NodeId],
+        entries: tuple[InstanceEntry, ...],
+        run: Run,
+    ) -> None:
+        """Have the holders verify a study, and delete it. Raises like `_take`."""
+        uid = leased.study_uid
+        earlier = self._refusals.pop(uid, None)
+        try:
+            await self._deletion.delete_with(
+                Holdings(dict.fromkeys(holders, entries)),
+                uid,
+                entries,
+                confirmed=True,
+                copies=max(run.view.least, self._context.config.config.copies_least),
+                last_check=partial(self._check_again, leased, holders, run),
+            )
+        except MeshError as fault:
+            repeats = earlier.repeats + 1 if earlier else 0
+            until_s = trio.current_time() + REFUSED_S.pause(repeats)
+            self._refusals[uid] = _Refusal(_reason_of(fault), until_s, repeats)
+            raise
+        run.deleted.add(uid)
 
     async def _check_only_ours(self, study_uid: str) -> None:
         """Check that no user needs a study just now, and that it has no second owner."""
@@ -264,7 +346,9 @@ class OldStudies(Component):
         if self._copies.is_needed(study_uid):
             raise _KeptError(KeptFor.WORK)
 
-    async def _check_again(self, leased: LeasedElsewhere, holders: Collection[NodeId]) -> None:
+    async def _check_again(
+        self, leased: LeasedElsewhere, holders: Collection[NodeId], run: Run
+    ) -> None:
         """Check that nothing has changed while the holders were reading their copies."""
         uid = leased.study_uid
         if uid in await self._in_work():
@@ -277,9 +361,11 @@ class OldStudies(Component):
         ):
             raise _KeptError(KeptFor.COPIES)
         await self._check_only_ours(uid)
+        if run.is_wanted and not run.is_wanted(uid):
+            raise _KeptError(KeptFor.WORK)
 
 
-def _reason_of(fault: LocalFault) -> KeptFor:
+def _reason_of(fault: MeshError) -> KeptFor:
     match fault:
         case _KeptError():
             return fault.reason

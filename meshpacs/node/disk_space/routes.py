@@ -1,8 +1,9 @@
-"""The route of the admin API that makes room."""
+"""The routes of the admin API that make room."""
 
 from datetime import date
 
 from meshpacs.node.core.routes import Routes, SendEvents
+from meshpacs.node.disk_space.background_deletion import BackgroundDeletion
 from meshpacs.node.disk_space.old_studies import AgeOrSize, OldStudies
 from meshpacs.node.disk_space.views import OldStudiesView
 
@@ -31,3 +32,9 @@ async def _delete_old(
     if confirmed:
         return await old_studies.delete(selection, report)
     return await old_studies.preview(selection)
+
+
+@ROUTES.add("POST /v1/delete/cancel")
+async def _cancel_deletion(background_deletion: BackgroundDeletion) -> object:
+    """Keeps the studies that are still `waiting`."""
+    return {"cancelled": await background_deletion.cancel()}

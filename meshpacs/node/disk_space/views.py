@@ -29,7 +29,7 @@ class OldStudiesView(Mutable, kw_only=True):
     studies: int = 0
     bytes: int = 0
     waiting: int = 0
-    """Further studies that first get another copy, so that a later run can delete them."""
+    """Further studies that first get another copy. The node then deletes them by itself."""
     waiting_bytes: int = 0
     oldest: str = ""
     """With `newest`, the range of the dates of `studies` and `waiting`."""

@@ -411,17 +411,23 @@ class Replicator:
         if (parts := self._parts) is not None:
             await parts.watcher.compare(study_uids)
 
-    async def leased_elsewhere(self, study_uid: str = "") -> list[LeasedElsewhere]:
-        """All own studies that are here, or one, with the other members that keep them.
+    async def leased_elsewhere(self, *study_uids: str) -> list[LeasedElsewhere]:
+        """All own studies that are here, or these, with the other members that keep them.
 
         Raises:
             LocalFault: replication is off.
         """
         parts = self._working_parts()
-        if not study_uid:
+        if not study_uids:
             await self._catch_up(parts)
-        now_s = self._context.clock.wall_s()
-        return await parts.store.call(parts.store.table.leased_elsewhere, now_s, study_uid)
+        read = partial(parts.store.table.leased_elsewhere, self._context.clock.wall_s())
+        uids = study_uids or ("",)
+        return await parts.store.do(lambda _: [study for uid in uids for study in read(uid)])
+
+    async def ages(self) -> dict[str, tuple[int, int]]:
+        """See `StudyAges.days_and_arrivals`."""
+        store = self._working_parts().store
+        return await store.call(store.demand.ages.days_and_arrivals)
 
     async def can_replace_own(self, study: LeasedElsewhere) -> bool:
         """Whether a study lacks copies at other members that members with space can make now."""
@@ -441,10 +447,10 @@ class Replicator:
         unable = await parts.store.call(parts.store.unable_to_hold, study.study_uid)
         return lacking <= len(takers - unable)
 
-    async def replace_own(self, study_uid: str) -> None:
-        """Have an own study copied until `copies.least` other members keep it."""
+    async def replace_own(self, *study_uids: str) -> None:
+        """Have these own studies, and no others, copied to `copies.least` other members."""
         parts = self._working_parts()
-        await parts.store.call(parts.store.table.replace_own, study_uid)
+        await parts.store.call(parts.store.table.replace_own, *study_uids)
         parts.offers.worker.wake()
 
     def is_online(self, member: NodeId) -> bool:

@@ -129,7 +129,8 @@ class HealthReporter(Component):
         now_us = self._context.clock.wall()
         s3 = self._context.archive.s3
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())
-        growth = self._arrived_by_week if grows else (0,)
+        makes_room = self._context.config.config.delete_until_free_gb  # it has its own check
+        growth = self._arrived_by_week if grows and not makes_room else (0,)
         days = _days_left(status.archive, copies, median(growth) / 7)
         if days < FULL_DAYS:
             use = await self._status.disk_use()

@@ -306,10 +306,13 @@ async def make_room(world: World, owner: Clinic) -> None:
     before = set(world.seen[owner].shown)
     result = await owner.command("delete", "--until-free", 10**6, "--yes")
     needs(not result.refused)
+    if result.document["waiting"]:  # the model must know when each study goes
+        await world.simulation.jump(3, 12, 12)
+        await owner.command("delete", "--cancel")
     await world.look(owner)
     gone = before.difference(world.seen[owner].shown)
     studies = {image.study for image in gone}
-    count = result.document["studies"]
+    count = result.document["studies"] + result.document["waiting"]
     world.require(Rule.TRUE_REPORT, len(studies) <= count, f"{owner} has deleted {sorted(gone)}")
     for study in studies:
         own = world.model.owned(owner, study)

@@ -49,8 +49,7 @@ async def clinics(tmp_path):
         others = [await mesh.member(name, nord, **settings) for name in ("Sued", "West")]
         await take_in(nord, dated(2, 200), dated(3, 100), dated(1, 300))
         await leased(nord, 1)
-        view = await nord.service.old_studies.delete(ALL)
-        assert (view.studies, view.waiting) == (0, 3)
+        await nord.service.copies.replace_own(*nord.context.archive.study_uids())
         await leased(nord, 2)
         yield nord, *others
 
@@ -167,9 +166,9 @@ async def test_only_a_confirmed_deletion_has_copies_made_and_only_of_the_selecte
     await trio.sleep(10)
     assert sorted(here(sued) + here(west))[6:] == [4, 5]
     await nord.service.old_studies.delete(selection)
-    await trio.sleep(10)
+    await trio.sleep(20)
     assert sorted(here(sued) + here(west))[6:] == [4, 4, 5]
-    assert 4 in here(nord)
+    assert here(nord) == [1, 2, 3, 5]
 
 
 async def test_a_study_with_a_second_owner_stays(clinics):
