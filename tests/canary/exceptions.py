@@ -6,12 +6,13 @@ A line has patterns for: the patient's fate, the clinic, the mark that is found,
 MAY_STAY = {
     "Hidden images stay for a week after an erasure, and for as long as a restriction lasts.": (
         "erased * file archive/hidden",
+        "erasedelsewhere South * file archive/hidden",
         "merged * file archive/hidden",
         "restricted * file archive/hidden",
     ),
     "Another clinic's erasure hides texts for a week, as a thief may have signed it.": (
-        "erased South text file reports.sqlite",
-        "erased South text file questions.sqlite",
+        "erased* South text file reports.sqlite",
+        "erased* South text file questions.sqlite",
         "merged South text file reports.sqlite",
         "merged South text file questions.sqlite",
     ),
@@ -78,8 +79,8 @@ MAY_STAY = {
 
 MAY_STAY_AFTER_SNAPSHOT = {
     "An own erasure that a member returns hides texts for a week, as a thief may have signed it.": (
-        "erased North * file reports.sqlite",
-        "erased North * file questions.sqlite",
+        "erased* North * file reports.sqlite",
+        "erased* North * file questions.sqlite",
         "merged North * file reports.sqlite",
         "merged North * file questions.sqlite",
     ),

@@ -52,6 +52,8 @@ CONTROL, ERASED, CORRECTED, RESTRICTED, BLOCKED = (
 )
 MERGED = Patient("merged", 6)
 """She is merged into another record, and then erased."""
+DELETED = Patient("erasedelsewhere", 7)
+"""Her study is deleted at its owner to make room, and later erased."""
 
 
 def data_set(**attributes):

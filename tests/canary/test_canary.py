@@ -25,6 +25,7 @@ from tests.canary.patients import (
     BLOCKED,
     CONTROL,
     CORRECTED,
+    DELETED,
     ERASED,
     MERGED,
     RESTRICTED,
@@ -37,8 +38,8 @@ from tests.releases import PREVIOUS_RELEASE
 pytestmark = [pytest.mark.slow, pytest.mark.live, pytest.mark.timeout(900)]
 
 FORBIDDEN = {
-    "North": (ERASED, MERGED, CORRECTED, BLOCKED),
-    "South": (ERASED, MERGED, CORRECTED, RESTRICTED),
+    "North": (ERASED, DELETED, MERGED, CORRECTED, BLOCKED),
+    "South": (ERASED, DELETED, MERGED, CORRECTED, RESTRICTED),
 }
 """The patients whom each clinic must not have any more. South owns `BLOCKED`, North the others."""
 
@@ -67,9 +68,11 @@ class Canary:
         self.planted = plant(BLOCKED, south, north)
         for patient in (CONTROL, ERASED, CORRECTED, RESTRICTED):
             self.planted += plant(patient, north, south)
-        plant(MERGED, north, south)
+        for patient in (MERGED, DELETED):
+            plant(patient, north, south)
         if destinations:
-            destinations.finish(north, (CONTROL, ERASED, CORRECTED, RESTRICTED, MERGED))
+            destinations.finish(north, (CONTROL, ERASED, CORRECTED, RESTRICTED, MERGED, DELETED))
+        north.say("delete", DELETED.study, "--yes")
         north.say("user", "add", "bob", "--role", "administrator", typed=PASSWORD)
         north.say("user", "change", "bob", "--signs-as", "Bob")
         north.say("dicom", "ae", "add", "OLD", "192.0.2.1")
@@ -106,6 +109,11 @@ class Canary:
         tables = dict(places.tables(self.north.home / "results.sqlite"))
         return ERASED.id.encode() in tables["filed"]
 
+    def has_record(self):
+        """Whether North's index has the patient of the study that it has deleted."""
+        tables = dict(places.tables(self.north.home / "archive" / "index.sqlite"))
+        return DELETED.name.encode() in tables["absent_studies"]
+
     def without_patient(self):
         """The files and tables that should follow decisions, but lack the erased patient."""
         marks = [each.encode() for each in ERASED.marks.values()]
@@ -131,7 +139,7 @@ class Canary:
         south.say("config", "set", "readers.blocked=North")
         south.post("/v1/config/reload")
         merge(MERGED, north)
-        for patient in (MERGED, ERASED):
+        for patient in (MERGED, ERASED, DELETED):
             north.post("/v1/erase", study_uid=patient.study, reason="requested", confirmed=True)
 
     def decisions(self):
@@ -273,6 +281,7 @@ def test_no_copy_of_a_patient_outlasts_a_decision(tmp_path, aftermaths, behind_r
             wait_until(canary.has_filed)
             canary.add_workstation()
         canary.stop()
+        assert commit or canary.has_record()
         unreached = {*canary.without_patient()}
         for clinic in canary.clinics:
             clinic.run("backup", str(clinic.beside("backup")), "--plain")

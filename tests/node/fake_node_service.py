@@ -59,7 +59,7 @@ from meshpacs.operation.health.overlay import overlay_of
 from meshpacs.operation.health.status_reporter import StatusReporter
 from meshpacs.operation.repair.own_studies import OwnStudies, OwnStudiesView
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
-from meshpacs.query.merge import Progress, QueryResult
+from meshpacs.query.merge import Match, Progress, QueryResult
 from meshpacs.query.order import position_of
 from meshpacs.query.query import CompletenessReport, Position, Query, Scope
 from tests.node.sample_views import (
@@ -474,7 +474,11 @@ class FakeNodeService:
             self.revision.now,
             audit=Mock(),
             not_asked_about=AsyncMock(return_value=None),
+            known_studies=self.find_known,
         )
+
+    async def find_known(self, query: Query) -> tuple[Match, ...]:
+        return (await self.find_quickly(query, local_only=True)).matches
 
     @cached_property
     def match_decisions(self) -> MatchDecisions:

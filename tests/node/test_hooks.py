@@ -66,7 +66,8 @@ OTHERS = {
         Submissions._submit_soon ProposalWatcher._note_removals apply
     """,
     "stores": """
-        LinkedPatients.reconcile reconcile_entries PerformedSteps.reconcile PracticeStore.reconcile
+        LinkedPatients.reconcile AbsentPatients.reconcile reconcile_entries
+        PerformedSteps.reconcile PracticeStore.reconcile
         WorkItems.reconcile KeptSearches.reconcile Reviews.reconcile Submissions.reconcile
         Questions.reconcile ProposalWatcher.reconcile Filing.reconcile
     """,

@@ -7,6 +7,9 @@ One such study vouches for another fresh one, since a new modality or name must 
 does not vouch for old studies: it may be yesterday's CD. An old study's institution says nothing if
 it has come with a migration, because a former archive has the practice's former names.
 
+A study that was deleted here counts as before, by its record (`absent_records.py`). A record that
+was refilled from the holders has no arrival, so only its issuer can say that it is from outside.
+
 Doubt makes a study this clinic's. Its Patient ID then means two people, which staff are asked about
 and a retrieval refuses. The other error would hide a patient's history, and send another's as hers.
 """
@@ -70,7 +73,8 @@ def arrival_of(con: sqlite3.Connection, study_uid: str) -> Arrival | None:
 
 def outside_studies(con: sqlite3.Connection, number: str, own_issuer: str) -> set[str]:
     """The received studies with this Patient ID that name another institution or issuer."""
-    sample = _arrivals(con, "TRUE")
+    recent = f"study > (SELECT coalesce(max(study), 0) FROM studies) - {SAMPLED_STUDIES}"  # noqa: S608
+    sample = [*_arrivals(con, "TRUE"), *_recorded_arrivals(con, recent)]
     fresh = [arrival for arrival in sample if arrival.is_fresh]
     of_others = [arrival for arrival in fresh if arrival.number != number]
 
@@ -90,7 +94,8 @@ def outside_studies(con: sqlite3.Connection, number: str, own_issuer: str) -> se
             return False
         return arrival.is_fresh or not _is_migrated(con, arrival)
 
-    arrivals = _arrivals(con, "patient_id = ?", number)
+    with_id = "patient_id = ?", number
+    arrivals = *_arrivals(con, *with_id), *_recorded_arrivals(con, *with_id)
     return {arrival.study_uid for arrival in arrivals if is_outside(arrival)}
 
 
@@ -99,23 +104,26 @@ def _is_migrated(con: sqlite3.Connection, arrival: Arrival) -> bool:
 
     Rows are in the order of arrival, so only its neighbours are read.
     """
-    select = _ARRIVALS.format(
-        columns="count(DISTINCT patient_id)",
-        condition=f"study BETWEEN ?1 - {SAMPLED_STUDIES} AND ?1 + {SAMPLED_STUDIES}",
-        limit=-1,
-    )
+    is_near = f"study BETWEEN ?1 - {SAMPLED_STUDIES} AND ?1 + {SAMPLED_STUDIES}"
+    here = _ARRIVALS.format(columns="patient_id, arrived_us", condition=is_near, limit=-1)
+    absent = f"SELECT patient_id, arrived_us FROM absent_studies WHERE {is_near}"  # noqa: S608
     (patients,) = con.execute(
-        f"{select} AND NOT {_IS_FRESH} AND abs(arrived_us - ?2) <= ?3",
+        f"SELECT count(DISTINCT patient_id) FROM ({here} AND NOT {_IS_FRESH}"  # noqa: S608
+        f" UNION ALL {absent} AND NOT is_fresh) WHERE abs(arrived_us - ?2) <= ?3",
         (arrival.row, arrival.arrived_us, HOUR_S * SECOND),
     ).fetchone()
     return int(patients) >= MIGRATED_PATIENTS
 
 
 def patients_with_ids(con: sqlite3.Connection, numbers: Collection[str]) -> list[Record]:
-    """A study's record for each name and birth date under these Patient IDs, of any issuer."""
+    """A study's record for each name and birth date under these Patient IDs, of any issuer.
+
+    Own studies that were deleted here are included.
+    """
+    has_id = "patient_id IN (SELECT value FROM json_each(?1))"
     rows = con.execute(
-        "SELECT record FROM studies WHERE patient_id IN (SELECT value FROM json_each(?))"
-        " GROUP BY patient_id, names, birth_date",
+        f"SELECT record FROM studies WHERE {has_id} GROUP BY patient_id, names, birth_date"  # noqa: S608
+        f" UNION ALL SELECT record FROM absent_now WHERE {has_id}",
         (json.dumps(list(numbers)),),
     )
     return [unpack(record) for (record,) in rows]
@@ -135,4 +143,24 @@ def _arrivals(con: sqlite3.Connection, condition: str, *values: str) -> list[Arr
             row=row,
         )
         for row, uid, number, study, series, arrived_us, is_fresh in con.execute(select, values)
+    ]
+
+
+def _recorded_arrivals(con: sqlite3.Connection, condition: str, *values: str) -> list[Arrival]:
+    rows = con.execute(
+        "SELECT study_uid, patient_id, record, institution, is_fresh, arrived_us, study"  # noqa: S608
+        f" FROM absent_studies WHERE {condition} ORDER BY study DESC LIMIT {SAMPLED_STUDIES}",
+        values,
+    )
+    return [
+        Arrival(
+            study_uid=uid,
+            number=number,
+            issuer=stripped_text(unpack(record), ISSUER_OF_PATIENT_ID),
+            institution=institution,
+            is_fresh=bool(is_fresh),
+            arrived_us=arrived_us,
+            row=row or 0,
+        )
+        for uid, number, record, institution, is_fresh, arrived_us, row in rows
     ]

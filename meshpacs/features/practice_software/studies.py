@@ -29,13 +29,13 @@ DESCRIBING = "AccessionNumber", "ModalitiesInStudy", "StudyDate", "StudyTime", "
 
 
 async def studies_with(node: NodeService, tag: int, value: str) -> list[Match]:
-    """The studies here with exactly this value, once for each patient in them."""
+    """The studies with exactly this value, even if deleted here, once for each patient in them."""
     if not value:
         return []
     tags = PERSON_TAGS | {STUDY_INSTANCE_UID, SEX, tag, *map(tag_of, DESCRIBING)}
     query = Query(Level.STUDY, ((tag, (value.replace("*", "?"),)),), returns=tuple(sorted(tags)))
-    found = await node.patients.search(query, local_only=True)
-    return [match for match in found.matches if stripped_text(match.record, tag) == value]
+    found = await node.finder.find_known(query)
+    return [match for match in found if stripped_text(match.record, tag) == value]
 
 
 async def own_studies_with(node: NodeService, tag: int, value: str) -> list[Match]:

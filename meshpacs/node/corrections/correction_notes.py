@@ -10,10 +10,11 @@ A study is *locked* while this node lacks the key of a correction that binds it.
 as they are, and nobody sees it (`locked_studies.py`).
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from meshpacs.archive.archive import Archive
+from meshpacs.archive.index.absent_records import TAGS as RECORD_TAGS
 from meshpacs.archive.index.stored_corrections import (
     MAX_RULES,
     Correction,
@@ -23,6 +24,7 @@ from meshpacs.archive.index.stored_corrections import (
 )
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
+from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, Record
 from meshpacs.mesh.fetching.manifest import Manifest, shares, union
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, SignedNote, origin_of, parts_of
 from meshpacs.node.erasure.reasons import EraseReason
@@ -130,6 +132,38 @@ def _binding_test(
         return not (is_denied and ownership.remaining_owners(study_uid))
 
     return binds
+
+
+def corrected_record(
+    record: Record,
+    history: Collection[SignedRule],
+    binding: Collection[SignedRule],
+    own_issuer: str,
+) -> Record:
+    """The record of an absent study, as the `binding` rules for the whole study make it.
+
+    It may already show any rule of the `history`, which is taken back first. Records have this
+    clinic's issuer where files have none.
+    """
+
+    def shown(values: Record) -> Record:
+        kept = {tag: value for tag, value in values.items() if tag in RECORD_TAGS}
+        if own_issuer and not kept.get(ISSUER_OF_PATIENT_ID):
+            kept[ISSUER_OF_PATIENT_ID] = (own_issuer,)
+        return kept
+
+    def replaced(pairs: Iterable[tuple[Record, Record]], record: Record) -> Record:
+        for old, new in pairs:
+            if all(record.get(tag, ()) == value for tag, value in shown(old).items()):
+                return {tag: value for tag, value in shown(record | new).items() if value}
+        return record
+
+    def changes(rules: Collection[SignedRule]) -> list[tuple[Record, Record]]:
+        whole = (rule for _, rule in _newest_first(rules) if not rule.scope)
+        return [(rule.old_values, rule.old_values | rule.values) for rule in whole]
+
+    received = replaced(((new, old) for old, new in changes(history)), record)
+    return replaced(changes(binding), received)
 
 
 def is_for_wrong_patient(erasure: SignedNote) -> bool:

@@ -25,6 +25,7 @@ from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.hooks import SentResults
+from meshpacs.node.corrections.absent_patients import AbsentPatients
 from meshpacs.node.corrections.accession_numbers import AccessionNumbers
 from meshpacs.node.corrections.corrections import Corrections, difference_views
 from meshpacs.node.corrections.new_patient import NewPatient, corrected
@@ -134,6 +135,7 @@ class PatientCorrections(Component):
     _practice: PracticeStore
     _gate: Gate
     _absent: AbsentStudies
+    _absent_patients: AbsentPatients
     _retrievals: Retrievals
     _orders: OrderedStudies
 
@@ -246,9 +248,12 @@ class PatientCorrections(Component):
         if study_uid or patient_id is None:
             uids = await self._absent.uids([study_uid])
         else:
-            uids, unheard = await self._absent.of_patient(patient_id)
+            unheard = await self._absent_patients.refill()
             query = _query(attributes.PATIENT_ID, patient_id.number)
-            if unheard and not uids and not (await self._search(query, local_only=True)).matches:
+            known = await self._patients.known_studies(query)
+            with_id = (match for match in known if patient_id_in(match.record) == patient_id)
+            uids = await self._absent.uids(list(map(study_uid_of, with_id)))
+            if unheard and not known:
                 raise Unavailable(
                     "No study in this archive has the Patient ID {id}.",
                     "Try again when {names} can be reached.",

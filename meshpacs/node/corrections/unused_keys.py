@@ -20,7 +20,8 @@ async def forget_unused_keys(context: NodeContext, store: NoteStore, fetcher: Fe
         return
 
     def gone() -> list[Digest]:
-        here = map(store.digest, (*archive.study_uids(), *archive.lost_studies(0)))
+        known = *archive.study_uids(), *archive.lost_studies(0), *archive.absent.study_uids()
+        here = map(store.digest, known)
         return [s for s in studies.difference(here) if not archive.hidden.files(s.hex())]
 
     await store.delete_keys(await context.executor.read(gone))

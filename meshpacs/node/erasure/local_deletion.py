@@ -190,7 +190,8 @@ class LocalDeletion(Component):
 
         def remove(newest: tuple[int, bytes] | None) -> int:
             manifest = None if newest is None else NewManifest(node, *newest)
-            return archive.remove_study(study_uid, entries, manifest)
+            remains = len(lost) < len(entries)
+            return archive.remove_study(study_uid, entries, manifest, keeps_record=remains)
 
         def work() -> tuple[PatientId | None, int]:
             patient = patient_of(archive, study_uid)

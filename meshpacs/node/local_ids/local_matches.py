@@ -60,7 +60,9 @@ class LocalMatches(Component):
 
     async def _ids_of_namesakes(self, people: Sequence[Person]) -> set[str]:
         """The Patient IDs that other issuers have given to these people's namesakes here."""
-        studies = await with_birth_dates_of(self._patients, people, local_only=True)
+        studies = await self._patients.known_with_birth_dates(
+            {p.patient.birth_date for p in people}
+        )
         here = {patient_in(match.record) for match in (*studies, *await self._patients.scheduled())}
         sought = [person.patient for person in people]
         return {

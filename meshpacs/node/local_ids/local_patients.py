@@ -15,6 +15,8 @@ An order may leave out a study with this clinic's own issuer. That is the patien
 emergency alias, or somebody else's under a mistyped ID, and the data look alike. Sending the wrong
 images costs more, so the study stays out. But it is an `OrderQuestion` for staff, and until they
 have answered, a search or retrieval that finds nothing else fails.
+
+An own study that was deleted to make room counts like one that is here.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -247,11 +249,11 @@ class LocalPatients(Component):
         return await self._context.executor.read(self._context.archive.first_image, study_uid)
 
     async def _studies_with(self, number: str) -> list[Match]:
-        """The studies here that have this local ID, the newest first."""
+        """The studies that have this local ID, even if deleted here, the newest first."""
         tags = {*PERSON_TAGS, ACCESSION, STUDY_DATE, STUDY_TIME, tag_of("ModalitiesInStudy")}
         query = Query(Level.STUDY, ((PATIENT_ID, (number,)),), tuple(sorted(tags)))
-        found = await self._finder.find_quickly(query, local_only=True)
-        studies = [study for study in found.matches if await self._has_local_id(study)]
+        found = await self._finder.find_known(query)
+        studies = [study for study in found if await self._has_local_id(study)]
         return sorted(studies, key=lambda study: moment_of(study.record), reverse=True)
 
     async def _has_local_id(self, study: Match) -> bool:

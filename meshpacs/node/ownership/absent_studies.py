@@ -1,19 +1,17 @@
 """`AbsentStudies`: finds this clinic's own studies of which nothing is in its archive.
 
-A study that was deleted here remains this clinic's, but only its manifest stays. So whatever
-applies to all own studies must ask the holders for the dates and patients of these.
+A study that was deleted here remains this clinic's, but only its manifest stays, and a record of
+its patient (`corrections/absent_patients.py`). Whatever needs more must ask the holders.
 """
 
 from collections.abc import AsyncGenerator, Collection, Sequence
 
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
-from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Component, Frozen
-from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, stripped_text
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.ownership import Ownership
-from meshpacs.node.patients.person import patient_id_in
-from meshpacs.node.search.finder import ask_everyone, ask_for_own_studies
+from meshpacs.node.search.finder import ask_everyone
 from meshpacs.query.query import CompletenessReport, Query, Row, Status
 
 
@@ -63,19 +61,11 @@ class AbsentStudies(Component):
             for uid, rows in found.items():
                 yield AbsentStudy(uid, rows, unheard)
 
-    async def of_patient(self, patient_id: PatientId) -> tuple[list[str], tuple[str, ...]]:
-        """The absent studies with a Patient ID, and the members that may have further ones."""
-        if not await self._context.executor.read(self._signed):
-            return [], ()
-        query = Query(Level.STUDY, ((PATIENT_ID, (patient_id.number,)),), returns=(PATIENT_ID,))
-        answers, report = await ask_for_own_studies(self._context, query)
-        shown = {
-            stripped_text(row.record, STUDY_INSTANCE_UID)
-            for rows in answers.values()
-            for row in rows
-            if patient_id_in(row.record) == patient_id
-        }
-        return await self.uids(shown), self._unheard(report)
+    async def unrecorded(self) -> list[str]:
+        """The absent studies that this clinic owns, and of which the index has no record."""
+        recorded = self._context.archive.absent.study_uids
+        uids = await self._context.executor.read(lambda: self._signed().difference(recorded()))
+        return await self.uids(uids) if uids else []
 
     def _signed(self) -> set[str]:
         """The absent studies with a manifest of this clinic, even erased ones."""

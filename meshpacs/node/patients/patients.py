@@ -116,6 +116,8 @@ class Patients(Component):
     """Returns those who have a Patient ID that means somebody else here; see `LocalPatients`."""
     scheduled: Callable[[], Awaitable[Sequence[Match]]] = _none
     """Returns the patients of this clinic's worklist; see `LocalPatients`."""
+    known_studies: Callable[[Query], Awaitable[Sequence[Match]]] = _none
+    """`Finder.find_known`: this archive's studies, and the own ones that were deleted here."""
     is_matching_on: Callable[[], bool] = lambda: False
     """Returns the setting `priors.matching`."""
 
@@ -157,6 +159,10 @@ class Patients(Component):
         query = replace(_query((STUDY_INSTANCE_UID, (study_uid,))), named=())
         return list(map(self.person, (await self.search(query, local_only=True)).matches))
 
+    async def known_with_birth_dates(self, dates: Collection[str]) -> Sequence[Match]:
+        """The `known_studies` of the patients who were born on these days."""
+        return await self.known_studies(_query((BIRTH_DATE, tuple(sorted(dates)))))
+
     async def all_study_uids(self, person: Person) -> list[str] | None:
         """The studies with a patient's ID that may be theirs; None unless all members answered."""
         own = person.patient
@@ -194,8 +200,8 @@ class Patients(Component):
             (ACCESSION, accession, "Another patient's study has this accession number."),
         ):
             if value and not {"*", "?"} & set(value):
-                found = await self.search(_query((tag, (value,))), local_only=True)
-                known = [patient_in(match.record) for match in found.matches]
+                found = await self.known_studies(_query((tag, (value,))))
+                known = [patient_in(match.record) for match in found]
                 known = [other for other in known if other.issuer == own.issuer]
                 if known and not any(compare(own, other).is_id_confirmed for other in known):
                     raise InUse(what, "Check it, and the name and birth date.")
@@ -304,7 +310,7 @@ class Patients(Component):
         here: dict[str, list[Match]] = {}
         for at in range(0, len(numbers), MAX_VALUES_PER_KEY):
             query = _query((PATIENT_ID, numbers[at : at + MAX_VALUES_PER_KEY]))
-            for match in (await self.search(query, local_only=True)).matches:
+            for match in await self.known_studies(query):
                 here.setdefault(patient_id_in(match.record).number, []).append(match)
         former = await self.former_names([study_uid_of(m) for some in here.values() for m in some])
 
@@ -348,20 +354,22 @@ class Patients(Component):
     ) -> tuple[Match, ...]:
         """The studies with an accession number, and with a Patient ID if one is given.
 
-        Two clinics may give one accession number to two studies, so this archive's come first.
+        Two clinics may give one accession number to two studies, so the `known_studies` come first.
 
         Raises:
             LocalFault: there are none, or they are of several people.
         """
         query = _query((ACCESSION, (accession,)))
         ids = [patient_id, *self.links.survivors(patient_id)] if patient_id else []
-        result = await self.search(query, local_only=True)
-        if not any(_is_of(match, ids) for match in result.matches):
+        found = [match for match in await self.known_studies(query) if _is_of(match, ids)]
+        if not (found and all(match.holders for match in found)):
+            known = set(map(study_uid_of, found))
             result = await self.search(query)
-        found = [match for match in result.matches if _is_of(match, ids)]
-        if not found:
-            _check_not_withheld(result)
-            raise LocalFault("No study has this accession number.", _remedy(_silent(result)))
+            found = [match for match in result.matches if _is_of(match, ids)]
+            found = [match for match in found if not known or study_uid_of(match) in known]
+            if not found:
+                _check_not_withheld(result)
+                raise LocalFault("No study has this accession number.", _remedy(_silent(result)))
         if not all(map(self.person(found[0]).has, found)):
             raise LocalFault(
                 "Studies of several patients have this accession number.",
@@ -407,14 +415,16 @@ class Patients(Component):
         return members[0] if len(members) == 1 else None
 
     async def studies_with_own_id(self, patient_id: str) -> list[Match]:
-        """This archive's studies with a Patient ID that this clinic has issued, newest first."""
+        """The `known_studies` with a Patient ID that this clinic has issued, newest first."""
         if not patient_id or {"*", "?"} & set(patient_id):
             return []
         own = PatientId(patient_id, self.own_issuer)
-        found = await self.search(_query((PATIENT_ID, (patient_id,))), local_only=True)
-        studies = [match for match in found.matches if patient_id_in(match.record) == own]
+        found = await self.known_studies(_query((PATIENT_ID, (patient_id,))))
+        studies = [match for match in found if patient_id_in(match.record) == own]
         if not own.issuer:  # a copy may have the same ID from another clinic without an issuer
-            studies = [match for match in studies if match.origin in match.holders]
+            studies = [
+                match for match in studies if not match.holders or match.origin in match.holders
+            ]
         return sorted(studies, key=lambda match: moment_of(match.record), reverse=True)
 
     async def patients_with(self, patient_id: PatientId) -> tuple[PatientView, ...]:
@@ -493,9 +503,9 @@ class Patients(Component):
         found = await self.search(
             query, local_only=not patient_id.issuer, names_patient=names_patient
         )
+        studies = found.matches if patient_id.issuer else await self.known_studies(query)
         by_id = (
-            [m for m in found.matches if patient_id_in(m.record) == patient_id]
-            for patient_id in ids
+            [m for m in studies if patient_id_in(m.record) == patient_id] for patient_id in ids
         )
         matches = next(filter(None, by_id), None)
         if not matches:

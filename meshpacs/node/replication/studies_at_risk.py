@@ -1,7 +1,7 @@
 """`StudiesAtRisk`: names the patients in the list of studies at risk, for a user.
 
 Replication knows only UIDs and dates, so `health`, alerts and metrics never get a patient. The
-names come from a search of this archive, which follows all decisions and asks no other clinic.
+names come from `Finder.find_known`, which follows all decisions and asks no other clinic.
 """
 
 import sys
@@ -67,17 +67,17 @@ class StudiesAtRisk(Component):
         with trio.move_on_after(wait_s), suppress(MeshError):
             hidden = await self._access.unreadable(self._context.node, uids, also_absent=True)
             records = {uid: {} for uid in uids if uid not in hidden}
-            records |= await self._records_here(uids)
+            records |= await self._known_records(uids)
             records |= await self._records_of_lost({uid for uid in records if not records[uid]})
         return records
 
-    async def _records_here(self, uids: Sequence[str]) -> dict[str, Record]:
-        """What a search finds. That includes this clinic's part of a study that it may not read."""
+    async def _known_records(self, uids: Sequence[str]) -> dict[str, Record]:
+        """The records, including those of this clinic's part of a study that it may not read."""
         records: dict[str, Record] = {}
         for at in range(0, len(uids), MAX_VALUES_PER_KEY):
             keys = ((STUDY_INSTANCE_UID, tuple(uids[at : at + MAX_VALUES_PER_KEY])),)
             query = Query(Level.STUDY, keys, returns=(STUDY_INSTANCE_UID, *TAGS.values()))
-            for match in (await self._finder.find_quickly(query, local_only=True)).matches:
+            for match in await self._finder.find_known(query):
                 records.setdefault(stripped_text(match.record, STUDY_INSTANCE_UID), match.record)
         return records
 

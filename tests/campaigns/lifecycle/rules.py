@@ -4,6 +4,8 @@ What a command reports is checked by its step.
 """
 
 from meshpacs.common.ids import DAY_S
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text
+from meshpacs.query.query import Query
 from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.images import Image, Version, study_uid
 from tests.campaigns.lifecycle.locks import check_locks
@@ -34,6 +36,7 @@ async def check_rules(world: World) -> None:
         await _lists_are_obeyed(world, clinic)
         _copies_go_to_allowed_holders(world, clinic)
         await _decisions_stay_made(world, clinic)
+        _records_follow_decisions(world, clinic)
         check_versions(world, clinic)
         await check_locks(world, clinic)
     await check_results(world)
@@ -97,13 +100,15 @@ def _users_see_what_they_may(world: World, clinic: Clinic) -> None:
 
 
 async def _risks_name_only_known_patients(world: World, clinic: Clinic) -> None:
-    """A study at risk has the patient whom a search gives it, and none if it is erased."""
+    """A study at risk has the patient of its match or record, and none if it is erased."""
     view = await clinic.api("/v1/copies/all")
     if not (named := [entry for entry in view.get("at_risk", ()) if entry["patient_name"]]):
         return
     found = (await clinic.api("/v1/find", {"scope": "local"})).get("matches", ())
     rows = [match["attributes"] for match in found]
     known = {(row["StudyInstanceUID"], row.get("PatientID") or "") for row in rows}
+    records = clinic.service.context.archive.absent.matching(Query(Level.STUDY))
+    known |= {(stripped_text(r, STUDY_INSTANCE_UID), stripped_text(r, PATIENT_ID)) for r in records}
     for entry in named:
         uid = entry["study_uid"]
         what = f"{clinic} lists {entry} as at risk"
@@ -112,6 +117,18 @@ async def _risks_name_only_known_patients(world: World, clinic: Clinic) -> None:
         world.require(Rule.ERASED_STAYS_IN, not images or not is_erased, what)
         is_lost = uid in clinic.service.context.archive.lost_studies(0)
         world.require(Rule.UNREADABLE, is_lost or (uid, entry["patient_id"]) in known, what)
+
+
+def _records_follow_decisions(world: World, clinic: Clinic) -> None:
+    """Only a study's owner has a record of it, and none outlasts the study's erasure."""
+    model = world.model
+    recorded = clinic.service.context.archive.absent.study_uids()
+    for study in {image.study for image in world.patients if study_uid(image.study) in recorded}:
+        what = f"{clinic} has a record of study {study}"
+        images = [image for image in world.patients if image.study == study]
+        is_erased = all(model.is_erased(image, clinic) for image in images)
+        world.require(Rule.ERASED_STAYS_IN, not is_erased, what)
+        world.require(Rule.UNREADABLE, clinic.service.ownership.owns(study_uid(study)), what)
 
 
 async def _nothing_forbidden_leaves(world: World, clinic: Clinic) -> None:

@@ -57,6 +57,15 @@ def test_a_study_that_has_made_room_follows_later_decisions(tmp_path: Path) -> N
 
 
 @pytest.mark.expensive
+def test_the_record_of_a_deleted_study_does_not_outlast_its_erasure(tmp_path: Path) -> None:
+    steps = read_steps("""
+        receive North 1 A1; fetch South 1; delete North 1; correct North 1; delete North 1;
+        back_up North; erase North 1; lose_host North""")
+    history = Runner(tmp_path).replay(1, steps)
+    assert history.violation is None, str(history)
+
+
+@pytest.mark.expensive
 def test_a_snapshot_brings_back_no_earlier_list_of_readers(tmp_path: Path) -> None:
     steps = read_steps("""
         take_snapshot East; toggle_relay; toggle_relay; receive East 2 B2;

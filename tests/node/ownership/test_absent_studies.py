@@ -1,15 +1,18 @@
 """A study that its owner has deleted remains that clinic's."""
 
+import time
+
 import pytest
 
 from meshpacs.common.disk import DiskFull
-from meshpacs.common.errors import LocalFault, Unavailable
+from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import PATIENT_NAME
+from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level
 from meshpacs.node.erasure import restricted_copies
 from meshpacs.node.ownership import absent_studies
 from meshpacs.node.study_state.lost_studies import still_lost
-from tests.node.corrections.test_patient_corrections import EVA, correct, send
+from meshpacs.query.query import Query
+from tests.node.corrections.test_patient_corrections import EVA, KARL, correct, send
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
 
@@ -57,6 +60,9 @@ async def test_nothing_is_decided_about_it_while_its_holders_are_off(tmp_path):
         assert (listed.studies, listed.unchecked, listed.unheard) == ((), (*DAYS,), ("Sued",))
         with pytest.raises(LocalFault, match="retention period is unknown"):
             await nord.service.erasures.erase("1.4", "test", confirmed=True)
+        with pytest.raises(MeshError):  # her studies are known, and cannot be fetched
+            await correct(nord, patient="7^^^NORD", name="Muster, Eva")
+        nord.context.archive.absent.replace(dict.fromkeys(DAYS, ()))
         with pytest.raises(Unavailable, match="No study in this archive"):
             await correct(nord, patient="7^^^NORD", name="Muster, Eva")
         send(nord, "1.5", **EVA)
@@ -98,3 +104,96 @@ async def test_once_restricted_it_is_not_lost_and_returns_when_there_is_room(tmp
             with pytest.raises(DiskFull):
                 await nord.service.retrievals.fetch_whole("1.2")
         await until(lambda: archive.study_entries("1.2"))
+
+
+async def known(node, number="7"):
+    """The names in the studies with a Patient ID, even if they were deleted here."""
+    query = Query(Level.STUDY, ((PATIENT_ID, (number,)),), (PATIENT_NAME,))
+    return [match.record[PATIENT_NAME][0] for match in await node.service.finder.find_known(query)]
+
+
+async def until_known(node, names, number="7"):
+    async def is_known():
+        return await known(node, number) == names
+
+    await until(is_known)
+
+
+async def test_its_record_names_the_patient_without_a_holder_and_is_no_match(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord, sued = await deleted_at_owner(mesh, {"1.2": "20160105"}, issuer="")
+        await sued.stop()
+        (person,) = await nord.service.local_patients.with_id("7")
+        assert person.patient.patient_name == "Mutser^Eva"
+        assert not (await nord.find()).matches
+        assert not nord.context.archive.lost_studies(1)
+
+
+async def test_a_deleted_copy_leaves_no_record(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        send(nord, "1.2", **EVA)
+        await sued.fetch("1.2")
+        await sued.service.deletion.delete("1.2", confirmed=True)
+        await nord.service.deletion.delete("1.2", confirmed=True, even_if_last=True)
+        assert sued.context.archive.absent.study_uids() == ()
+        assert nord.context.archive.absent.study_uids() == ()
+
+
+async def test_its_record_ends_when_it_is_received_again(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord, _ = await deleted_at_owner(mesh, {"1.2": "20160105"})
+        send(nord, "1.2", StudyDate="20160105", **EVA)
+        assert nord.context.archive.absent.study_uids() == ()
+        assert await known(nord) == ["Mutser^Eva"]
+
+
+@pytest.mark.parametrize("issuer", ["NORD", ""])
+async def test_its_record_follows_a_founders_correction_and_its_withdrawal(tmp_path, issuer):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        send(sued, "1.2", IssuerOfPatientID=issuer, **EVA)
+        await nord.fetch("1.2")
+        await sued.service.deletion.delete("1.2", confirmed=True)
+        await correct(nord, "1.2", name="Maier, Karl", number="8", birth_date="1950-01-01")
+        await until_known(sued, [KARL["PatientName"]], "8")
+        assert await known(sued) == []
+        await correct(nord, "1.2")
+        await until_known(sued, ["Mutser^Eva"])
+        assert await known(sued, "8") == []
+
+
+async def test_its_record_goes_with_an_erasure_and_returns_if_that_is_stopped(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord, _ = await deleted_at_owner(mesh, {"1.2": "20160105"})
+        await nord.service.erasures.erase("1.2", "test", confirmed=True)
+        assert nord.context.archive.absent.study_uids() == ()
+        await nord.service.erasures.stop("1.2")
+        await until_known(nord, ["Mutser^Eva"])
+
+
+async def test_a_missing_record_is_refilled_at_the_start(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord, _ = await deleted_at_owner(mesh, {"1.2": "20160105"})
+        nord.context.archive.absent.replace({"1.2": []})
+        await nord.stop()
+        await nord.start()
+        await until_known(nord, ["Mutser^Eva"])
+
+
+async def test_making_room_does_not_change_whom_an_id_means(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder()
+        sued = await mesh.member("Sued", nord)
+        today = time.strftime("%Y%m%d", time.gmtime(nord.context.clock.wall_s()))
+        send(nord, "1.2", IssuerOfPatientID="", InstitutionName="Nord", StudyDate=today, **EVA)
+        of_cd = KARL | {"PatientID": "7", "InstitutionName": "Spital", "StudyDate": "19650105"}
+        send(nord, "1.3", IssuerOfPatientID="", **of_cd)
+        for uid in ("", "1.2", "1.3"):
+            if uid:
+                await sued.fetch(uid)
+                await nord.service.deletion.delete(uid, confirmed=True)
+            people = await nord.service.local_patients.with_id("7")
+            assert [person.patient.patient_name for person in people] == ["Mutser^Eva"], uid

@@ -49,6 +49,7 @@ def patients(folder, *studies, issuer="NORD"):
         unchanging,
         audit=Mock(),
         not_asked_about=AsyncMock(return_value=None),
+        known_studies=AsyncMock(return_value=studies),
     )
 
 

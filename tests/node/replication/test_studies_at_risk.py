@@ -52,6 +52,7 @@ async def test_a_deleted_study_exists_once_and_is_out_of_reach_while_its_holder_
     await until_listed(west, (STUDY, Risk.ONCE))
     await three.nord.stop()
     await until_listed(west, (STUDY, Risk.OUT_OF_REACH), (STUDY, Risk.ONCE))
+    assert "Muster" in (await at_risk(west))[STUDY, Risk.OUT_OF_REACH]
     first = await west.service.at_risk.overview(range(1))
     assert (first.owed, first.ready_s) == (1, None)
     second = await west.service.at_risk.overview(range(1, 2))

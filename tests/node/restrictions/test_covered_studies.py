@@ -196,7 +196,10 @@ async def test_a_study_received_after_the_restored_backup_is_restricted(tmp_path
         await until(lambda: held(sued))
 
 
-async def test_a_deleted_study_is_restricted_when_its_holder_is_back(tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_record", [True, False])
+async def test_a_deleted_study_is_restricted_when_its_holder_is_back(
+    tmp_path, monkeypatch, has_record
+):
     monkeypatch.setattr("meshpacs.node.restrictions.objections.POLL_S", 3600)
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
@@ -205,12 +208,18 @@ async def test_a_deleted_study_is_restricted_when_its_holder_is_back(tmp_path, m
         await sued.fetch(FIRST)
         await nord.service.deletion.delete(FIRST, confirmed=True)
         await sued.stop()
+        if not has_record:
+            nord.context.archive.absent.replace({FIRST: []})
         view = await nord.service.restrictions.restrict("7")
-        assert (view.studies, view.unheard) == (0, ("Sued",))
+        assert (view.studies, view.unheard) == (int(has_record), ("Sued",))
         await sued.start()
         await until(lambda: not held(sued))
-        (view,) = await nord.service.restrictions.all()
-        assert (view.studies, view.unheard) == (1, ())
+
+        async def is_settled():
+            (view,) = await nord.service.restrictions.all()
+            return (view.studies, view.unheard) == (1, ())
+
+        await until(is_settled)
 
 
 @pytest.mark.parametrize("their_id", ["7", "S9"])
