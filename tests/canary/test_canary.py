@@ -63,16 +63,16 @@ class Canary:
         self.clinics = north, south
         self.may_stay = MAY_STAY
         self.destinations = destinations
+        plant(DELETED, north, south)  # before the forwarding rules, which would keep her study
+        north.say("delete", DELETED.study, "--yes")
         if destinations:
             destinations.add_rules(north, lambda: receiver.is_on)
         self.planted = plant(BLOCKED, south, north)
         for patient in (CONTROL, ERASED, CORRECTED, RESTRICTED):
             self.planted += plant(patient, north, south)
-        for patient in (MERGED, DELETED):
-            plant(patient, north, south)
+        plant(MERGED, north, south)
         if destinations:
-            destinations.finish(north, (CONTROL, ERASED, CORRECTED, RESTRICTED, MERGED, DELETED))
-        north.say("delete", DELETED.study, "--yes")
+            destinations.finish(north, (CONTROL, ERASED, CORRECTED, RESTRICTED, MERGED))
         north.say("user", "add", "bob", "--role", "administrator", typed=PASSWORD)
         north.say("user", "change", "bob", "--signs-as", "Bob")
         north.say("dicom", "ae", "add", "OLD", "192.0.2.1")
