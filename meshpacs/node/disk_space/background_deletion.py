@@ -31,10 +31,10 @@ from meshpacs.node.signed_notes.exchange import NoteExchange
 POLL_S = 3.0
 
 FRUITLESS_S = Backoff(POLL_S, 300.0)
-"""Pauses after rounds that have deleted nothing. A change of settings or holders ends them."""
+"""Pauses after rounds that have achieved nothing. A change of settings or holders ends them."""
 
-LISTING_SHARE = 0.1
-"""The most time that is spent on listing the archive, while arrivals keep the disk at its limit."""
+SEARCH_SHARE = 0.1
+"""The share of time that the search for studies may take, as it grows with the archive."""
 
 RECENT_DAYS = 30
 
@@ -79,12 +79,19 @@ class BackgroundDeletion(Component):
             self._pause_s = 0.0
         elif trio.current_time() < self._due_s:
             return
+        await self._run_round()
+
+    async def _run_round(self) -> None:
         self._listing_s = 0.0
         async with self._old_studies.deleting:
+            began_s = trio.current_time()
             await self._old_studies.have_copied()  # replication forgets that at a restart
             deleted = await self._finish_request() + await self._apply_setting()
-        self._pause_s = 0.0 if deleted else FRUITLESS_S.after(self._pause_s)
-        self._due_s = trio.current_time() + max(self._pause_s, self._listing_s / LISTING_SHARE)
+        now_s = trio.current_time()
+        awaits_copies = self._by_setting is not None and self._by_setting.waiting
+        self._pause_s = 0.0 if deleted or awaits_copies else FRUITLESS_S.after(self._pause_s)
+        searched_s = self._listing_s if deleted else now_s - began_s
+        self._due_s = now_s + max(self._pause_s, searched_s / SEARCH_SHARE)
 
     def _may_delete(self) -> bool:
         context = self._context
