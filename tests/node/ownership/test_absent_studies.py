@@ -197,3 +197,19 @@ async def test_making_room_does_not_change_whom_an_id_means(tmp_path):
                 await nord.service.deletion.delete(uid, confirmed=True)
             people = await nord.service.local_patients.with_id("7")
             assert [person.patient.patient_name for person in people] == ["Mutser^Eva"], uid
+
+
+async def test_a_record_is_never_refilled_with_another_owners_patient(tmp_path):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        nord = await mesh.founder(issuer="NORD")
+        sued = await mesh.member("Sued", nord, issuer="SUED")
+        west = await mesh.member("West", nord, issuer="WEST")
+        send(nord, "1.2", **EVA)
+        await west.fetch("1.2")
+        send(sued, "1.2", **EVA | {"PatientID": "S7", "IssuerOfPatientID": "SUED"})
+        await nord.fetch("1.2")
+        await nord.service.deletion.delete("1.2", confirmed=True, even_if_last=True)
+        records = nord.context.archive.absent
+        records.replace({"1.2": []})
+        await nord.service.absent_patients.refill()
+        assert [record[PATIENT_ID] for record in records.of("1.2")] == [("7",)]

@@ -63,6 +63,16 @@ async def test_a_deleted_study_exists_once_and_is_out_of_reach_while_its_holder_
 
 
 @pytest.mark.expensive
+async def test_a_study_that_only_waits_for_a_closed_clinic_is_listed_last(three):
+    west = three.west
+    await west.service.deletion.delete(STUDY, confirmed=True)
+    await three.nord.service.clean_stop.run()
+    await three.nord.stop()
+    listed = await until_listed(west, (STUDY, Risk.OUT_OF_REACH), (STUDY, Risk.ONCE))
+    assert [risk for _, risk in listed] == [Risk.ONCE, Risk.OUT_OF_REACH]
+
+
+@pytest.mark.expensive
 async def test_lost_studies_are_named_to_users_only(three, tmp_path, capsys):
     west, nord = three.west, three.nord
     values = typed_values("Richtig, Anna", None, None, None)
