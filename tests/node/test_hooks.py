@@ -51,6 +51,7 @@ EVENTS = {
         Migration._note_deleted Prefetcher._note_deleted Sources.withdraw_deleted
     """,
     "erased": "AuditLog.note_removed Replicator._note_erased",
+    "erasures_applied": "Replicator._forget_erased",
     "parts_erased": "Migration._note_erased",
     "moved": "Measurements.follow_move Intake.note_moved",
     "restored": "Replicator._note_restored",

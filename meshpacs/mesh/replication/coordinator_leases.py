@@ -281,7 +281,7 @@ class CoordinatorLeases(LeaseRows):
             )
             touched |= dict.fromkeys(missing)
         self._update(touched)
-        return tuple(self._named_holders(study.study_uid) for study, _ in studies)
+        return tuple(self.named_holders(study.study_uid) for study, _ in studies)
 
     def _known(
         self, holder: NodeId, studies: Iterable[LeasedStudy], now_s: int

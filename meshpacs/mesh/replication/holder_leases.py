@@ -80,7 +80,7 @@ class HolderLeases(LeaseRows):
     def leases(self, to: NodeId, group: tuple[int, int]) -> tuple[StudyHolders, ...]:
         """This node's leases with a coordinator in one group."""
         return tuple(
-            (study, self._named_holders(study.study_uid))
+            (study, self.named_holders(study.study_uid))
             for _, study in self._leased(self._node, to, group)
         )
 
@@ -96,7 +96,7 @@ class HolderLeases(LeaseRows):
         if found is None:
             return None
         until_s, *study = found
-        return until_s, (LeasedStudy(*study), self._named_holders(study_uid))
+        return until_s, (LeasedStudy(*study), self.named_holders(study_uid))
 
     def lease_version(self, to: NodeId, study: LeasedStudy) -> None:
         """Note the version of this node's copy that a member gets a lease for."""

@@ -230,7 +230,7 @@ class LeaseRows:
         )
         return [(study, LeasedStudy(*leased)) for study, *leased in rows]
 
-    def _named_holders(self, study_uid: str) -> tuple[NodeId, ...]:
+    def named_holders(self, study_uid: str) -> tuple[NodeId, ...]:
         """The holders of a study, as this node names them to others."""
         rows = self._con.execute(
             "SELECT holder FROM copies JOIN studies USING (study)"

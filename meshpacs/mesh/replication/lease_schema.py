@@ -186,6 +186,9 @@ EXCLUDED = (
 )
 """SQL condition: the study's owner does not allow this copy."""
 
+IS_KEPT = f"(NOT leaving OR {EXCLUDED})"
+"""SQL condition: the copy exists. A barred holder ends its lease, but keeps it until released."""
+
 COUNTS = (
     "(copies.root = studies.root AND NOT leaving AND NOT failed"
     f" AND holder NOT IN gone AND NOT {EXCLUDED})"

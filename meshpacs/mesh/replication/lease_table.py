@@ -12,6 +12,8 @@ The invariant: replication removes no copy unless `least` others stay for anothe
 - A cached copy has no lease and never counts; it is dropped on the same condition.
 - The owner's copy is never removed automatically. If it is lost, it is fetched back; the owner
   remembers a study even if nobody holds it any more.
+- A study that the owner has deleted is only cached there when it is fetched again, as long as it
+  has `least` copies elsewhere. Otherwise that copy counts, and stays.
 - Coordinator and holders compare daily who holds a study, so that the holders agree on the next
   coordinator if the present one is gone. Each node is the authority on its own copies.
 
@@ -20,14 +22,14 @@ simulation. The caller manages the transactions, and replies only after the comm
 makes a node forget a lease or a release on which others rely.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from meshpacs.common.ids import NodeId
 from meshpacs.mesh.protocol.messages import LeasedStudy
 from meshpacs.mesh.replication.coordinator_leases import CoordinatorLeases, OwedStudy
 from meshpacs.mesh.replication.holder_leases import HolderLeases
 from meshpacs.mesh.replication.lease_rows import FOREVER_S, LEASE_S, STILL_KEPT_S, StudyHolders
-from meshpacs.mesh.replication.lease_schema import RESTRICTED
+from meshpacs.mesh.replication.lease_schema import EXCLUDED, IS_KEPT, RESTRICTED, listed
 
 __all__ = ["FOREVER_S", "LEASE_S", "STILL_KEPT_S", "LeaseTable", "OwedStudy", "StudyHolders"]
 
@@ -180,12 +182,42 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
             self._update([number])
         return bool(wanted == RESTRICTED and not restricted)
 
+    def absent(self) -> list[str]:
+        """The own studies whose copy here was deleted or lost."""
+        rows = self._con.execute("SELECT study_uid FROM absent CROSS JOIN studies USING (study)")
+        return [study_uid for (study_uid,) in rows]
+
+    def may_be_cached(self, study_uid: str) -> bool:
+        """Whether an own study was deleted here, and has enough copies without one here."""
+        found = self._con.execute(
+            "SELECT 1 FROM studies JOIN absent USING (study)"
+            " WHERE study_uid = ? AND declined AND good >= ?",
+            (study_uid, self.least),
+        )
+        return found.fetchone() is not None
+
+    def stranded(self, others: Collection[NodeId], allowed: Collection[NodeId]) -> dict[str, int]:
+        """The deleted studies that must come back if only these of the other members are allowed.
+
+        They are at a member that is barred by this change, and too few others could take its
+        place. Each has its size.
+        """
+        barred = set(others).difference(allowed)
+        if len(others) - len(barred) >= self.least:
+            return {}
+        rows = self._con.execute(
+            "SELECT study_uid, bytes FROM absent CROSS JOIN studies USING (study)"  # noqa: S608
+            f" CROSS JOIN copies USING (study) WHERE declined AND holder IN {listed(barred)}"
+            f" AND NOT leaving AND NOT {EXCLUDED}"
+        )
+        return dict(rows)
+
     def lost(self) -> dict[str, bool]:
         """This clinic's studies that no member is known to keep, and whether each is restricted."""
         rows = self._con.execute(
             "SELECT study_uid, wanted FROM studies INDEXED BY studies_uncounted"  # noqa: S608
             f" WHERE good = 0 AND {self._owned} AND NOT EXISTS (SELECT 1 FROM copies"
-            " WHERE copies.study = studies.study AND NOT leaving"
+            f" WHERE copies.study = studies.study AND {IS_KEPT}"
             " AND (holder = ? OR holder NOT IN gone)) ORDER BY study",
             (self._node,),
         )

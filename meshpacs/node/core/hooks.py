@@ -202,6 +202,8 @@ class StudyEvents(Frozen):
     """A user has deleted the study from this archive."""
     erased: Listeners[RemovedStudy] = field(default_factory=Listeners)
     """The study is hidden here, because its owner has erased or restricted it."""
+    erasures_applied: Listeners[None] = field(default_factory=Listeners)
+    """The known erasures were applied. `erased` has left out the studies without files here."""
     parts_erased: Listeners[Collection[InstanceEntry]] = field(default_factory=Listeners)
     """A user has erased these series or instances, which the note names only by digests."""
     moved: Listeners[MovedInstances] = field(default_factory=Listeners)

@@ -43,6 +43,9 @@ FIELDS = {
 
 BLOCKED = "readers.blocked"
 
+HOLDER_KEYS = frozenset({"copies.members", "readers.browse", BLOCKED})
+"""The settings that decide who may hold copies."""
+
 _KEYWORDS = {
     "copies.members": (ALL_MEMBERS, UNCONFIRMED),
     "health.share": (ALL_MEMBERS, AUTO, FOUNDERS),
@@ -103,6 +106,16 @@ class ListedClinics:
     def meaning(self, key: str, entry: str) -> tuple[NodeId, ...]:
         """What an entry would mean, also if it is not in the settings that apply."""
         return () if _is_keyword(key, entry) else self._meaning(key, entry, self._latest[2])
+
+    def holders(self, config: Config) -> set[NodeId]:
+        """The members that these settings would allow to hold copies. This binds no entry."""
+
+        def meant(key: str, entries: tuple[str, ...]) -> set[NodeId]:
+            return {node for entry in entries for node in self.meaning(key, entry)}
+
+        named = meant("copies.members", config.holders)
+        allowed = set(self._roster.members()) if ALL_MEMBERS in config.holders else named
+        return allowed - meant(BLOCKED, config.readers_blocked)
 
     def _meaning(self, key: str, entry: str, earlier: Meanings) -> tuple[NodeId, ...]:
         bound = earlier.get(key, {}).get(entry, ())

@@ -195,6 +195,7 @@ class ErasedCopies(Component):
             async with self._applying:
                 erased = await self._context.executor.read(self._find_erased)
                 postponed = await self._hide_erased(erased)
+                await self._context.events.erasures_applied.tell(None)
                 hidden = await self._context.executor.read(self._hidden_in_turn)
                 table = self._store.table
                 uids = await self._store.call(table.study_uids, hidden) if hidden else {}

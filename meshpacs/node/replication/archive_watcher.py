@@ -46,6 +46,8 @@ class _StudyNow(Frozen):
     study: LeasedStudy
     own: bool
     """Whether this clinic owns part of the study, or has received additions to it."""
+    received: bool
+    """Whether instances are here that were not fetched."""
     lost: bool
     """Whether the disk has lost part of the study, or the study has grown after a deletion."""
     restricted: bool
@@ -167,16 +169,25 @@ class ArchiveWatcher:
     async def unaccounted(self) -> int:
         """Count the own studies that a member would find here, although they are in no holder set.
 
-        Examples are a late series of a deleted study, and a restriction that has just ended.
+        Examples are a late series of a deleted study, and a restriction that has just ended. A
+        deleted study in the cache is in its holders' sets.
         """
-        uids = await self._store.call(self._store.shared.left_out)
+        store = self._store
+        archive = self._executor.archive
+        if not (uids := await store.call(store.shared.left_out)):
+            return 0
 
-        def count() -> int:
+        def read() -> dict[str, bool]:
             restricted = self._rules.restricted()
-            shown = [uid for uid in uids if uid not in restricted]
-            return len(shown) - len(self._executor.archive.absent_studies(shown))
+            shown = {uid for uid in uids if uid not in restricted}
+            here = shown.difference(archive.absent_studies(shown))
+            return {uid: bool(archive.own_entries(uid)) for uid in here}
 
-        return await self._executor.read(count) if uids else 0
+        received = await self._executor.read(read)
+        may_be_cached = store.table.may_be_cached
+        return await store.do(
+            lambda _: sum(received[uid] or not may_be_cached(uid) for uid in received)
+        )
 
     async def catch_up(self) -> bool:
         """Before a report, record own studies that are back or whose restriction has changed.
@@ -249,6 +260,7 @@ class ArchiveWatcher:
                 _StudyNow(
                     study=study,
                     own=own,
+                    received=own and bool(archive.own_entries(uid)),
                     lost=lacks,
                     restricted=uid in restricted,
                     erased=erased,
@@ -294,8 +306,12 @@ class ArchiveWatcher:
         elif now.passed_on and is_listed_as_own and not now.restricted:
             # The study has turned out to be another clinic's.
             store.forget_study(uid)
+        elif not (now.received or now.restricted) and store.table.may_be_cached(uid):
+            pass  # one of our deleted studies was opened; `FetchedCache` lists it
         elif now.own and (copy is None or copy.root != study.root or not is_listed_as_own):
             # One of our studies is new or has changed, or a holder has become an owner.
+            if store.is_deleted(uid):
+                store.note_fetched(uid)
             store.table.hold_own(study, now_s, erased=now.erased)
             if copy is not None and not is_listed_as_own:
                 store.accepted.count_kept()  # it no longer takes space that is offered to others
@@ -319,10 +335,7 @@ class ArchiveWatcher:
             log.warning("copy_damaged", study=uid, lost=now.lost)
             coordinator = store.forget_own(uid)
         elif has_own_part and store.is_deleted(uid):
-            # The study has grown after a deletion. Both calls undo the deletion's record, which
-            # would keep the rest from being fetched back.
-            store.note_fetched(uid)
-            store.forget_own(uid)
+            store.undo_deletion(uid)  # the study has grown since
         # If another member has the study, the lost instances are fetched from there. Otherwise the
         # remaining ones need copies.
         if has_own_part and not store.is_held_elsewhere(uid):
@@ -363,6 +376,16 @@ class ArchiveWatcher:
             here = await self._executor.read(archive.instance_counts, held)
             if smaller := [uid for uid, count in held.items() if here[uid] < count]:
                 await self.compare(smaller)
+
+    async def forget_erased(self) -> None:
+        """Forget the erased own studies that are not here: the archive sees no change of them."""
+        store = self._store
+        archive = self._executor.archive
+        if absent := await store.call(store.table.absent):
+            erased = await self._executor.read(
+                lambda: [uid for uid in absent if self._rules.is_given_up(uid, archive)]
+            )
+            await store.do(lambda _: list(map(store.forget_study, erased)))
 
     async def note_new(self, study_uids: Iterable[str]) -> None:
         """Record at once those given studies that this clinic owns and that are not listed yet."""

@@ -38,6 +38,7 @@ class CleanStop(Component):
                 # A disk that is only slow gets all the time: the statement comes before any copy.
                 is_readable = parts.watcher.compared.is_set()
                 await self._state(parts, FINISH_COPIES_S if is_readable else STATE_S)
+                await parts.deletions.worker.catch_up()
                 self._uncopied = await self.finish_copies()
             deadline_s = trio.current_time() + STATE_S
             with trio.move_on_after(STATE_S / 2), suppress(MeshError):

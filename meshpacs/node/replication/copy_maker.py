@@ -180,7 +180,7 @@ class CopyMaker(Component):
                 if (
                     held
                     or self._store.accepted.get(uid) is not None
-                    or self._store.is_deleted(uid)
+                    or (self._store.is_deleted(uid) and not self._store.is_absent(uid))
                     or self._store.is_removed(uid)
                 ):
                     self._store.note_fetched(uid)

@@ -61,7 +61,7 @@ CREATE TABLE IF NOT EXISTS unreported (
     PRIMARY KEY (member, study_uid, clinic)
 ) WITHOUT ROWID;
 
--- Other clinics' studies here that had no lease when they were last looked at.
+-- Fetched studies that had no lease when they were last looked at: others', or deleted own ones.
 CREATE TABLE IF NOT EXISTS cache (
     study_uid TEXT    PRIMARY KEY,
     instances INTEGER NOT NULL,
@@ -293,6 +293,24 @@ class CopyStore(SqliteStore):
         self._con.execute("INSERT OR IGNORE INTO deleted VALUES (?)", (study_uid,))
         self._con.execute("DELETE FROM fetched WHERE study_uid = ?", (study_uid,))
         return coordinator
+
+    def undo_deletion(self, study_uid: str) -> None:
+        """Have an own study fetched back that a user has deleted."""
+        self.note_fetched(study_uid)
+        self.forget_own(study_uid)
+
+    def keep_deleted(self, study_uid: str) -> None:
+        """Do not fetch a deleted study back that is listed again, as after a stopped erasure."""
+        is_listed_here = self.is_absent(study_uid) or self.own_copy(study_uid) is not None
+        if self.is_deleted(study_uid) and not is_listed_here:
+            self.forget_own(study_uid, declined=True)
+
+    def is_absent(self, study_uid: str) -> bool:
+        """Whether this is an own study whose copy here was deleted or lost."""
+        row = self._con.execute(
+            "SELECT 1 FROM studies JOIN absent USING (study) WHERE study_uid = ?", (study_uid,)
+        )
+        return row.fetchone() is not None
 
     def set_restricted(self, study_uid: str, *, restricted: bool) -> None:
         """Note whether this node has restricted a study."""

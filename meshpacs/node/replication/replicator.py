@@ -8,6 +8,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from math import ceil
 from pathlib import Path
 
 import trio
@@ -17,6 +18,7 @@ from meshpacs.common.errors import LocalFault, MeshError, Unavailable, ungrouped
 from meshpacs.common.ids import DAY_S, Digest, NodeId, short
 from meshpacs.common.instances import study_root
 from meshpacs.common.logger import log
+from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker, logged
@@ -40,6 +42,7 @@ from meshpacs.node.replication.copy_maker import CopyMaker
 from meshpacs.node.replication.copy_report import CopyReport
 from meshpacs.node.replication.copy_server import CopyServer
 from meshpacs.node.replication.copy_store import CopyStore
+from meshpacs.node.replication.deletion_reports import DeletionReports
 from meshpacs.node.replication.disks.disk_export import DiskExport
 from meshpacs.node.replication.disks.disk_import import DiskImport
 from meshpacs.node.replication.fetched_cache import FetchedCache
@@ -100,6 +103,7 @@ class ReplicationParts(Frozen):
     cache: FetchedCache
     moves: Moves
     forgotten: ForgottenInstances
+    deletions: DeletionReports
 
 
 class Replicator:
@@ -154,6 +158,7 @@ class Replicator:
         events.opened.add(self._note_opened)
         events.deleted.add(self._note_deleted)
         events.erased.add(self._note_erased)
+        events.erasures_applied.add(self._forget_erased)
         events.restricted.add(self._note_restricted)
         events.restored.add(self._note_restored)
 
@@ -276,6 +281,7 @@ class Replicator:
             parts.offers.worker,
             parts.moves.worker,
             parts.forgotten.worker,
+            parts.deletions.worker,
             Worker("usage_reports", report_uses, times.uses_s, prepare=ready),
             Worker("cache", partial(parts.cache.keep_up, times), times.uses_s, prepare=ready),
             Worker("lost_studies", note_lost, times.look_s),
@@ -305,7 +311,12 @@ class Replicator:
             links,
             times,
             # No lease is renewed for a study that was lost while the node was off.
-            hourly=(watcher.wait_compared, space.check, space.remove_released),
+            hourly=(
+                watcher.wait_compared,
+                watcher.forget_erased,
+                space.check,
+                space.remove_released,
+            ),
             asks=(demand.report, space.ask_release, moves.contact, proofs.ask),
             on_change=offers.worker.wake,
         )
@@ -330,7 +341,7 @@ class Replicator:
         )  # fmt: skip
         return ReplicationParts(
             store, watcher, offers, maker, contacts, demand, proofs, server, report, takeover,
-            cache, moves, forgotten,
+            cache, moves, forgotten, DeletionReports(store, links),
         )  # fmt: skip
 
     async def overview(self, listed: range = range(0)) -> CopiesView:
@@ -452,6 +463,23 @@ class Replicator:
         parts = self._working_parts()
         await parts.store.call(parts.store.table.replace_own, *study_uids)
         parts.offers.worker.wake()
+
+    async def warn_of_holders(self, allowed: Collection[NodeId]) -> LocalFault | None:
+        """A warning, if deleted studies would come back once only these members may hold them."""
+        if (store := self.store) is None:
+            return None
+        sizes = await store.call(store.table.stranded, self._context.other_archives(), allowed)
+        if not sizes:
+            return None
+        return LocalFault(
+            "This change undoes the deletion of {studies}, which takes up to {size} GB of this "
+            "disk: too few other clinics would be allowed to keep copies.",
+            "To avoid that, allow at least {clinics} to hold copies.",
+        ).format(
+            studies=counted(len(sizes), "study", "studies"),
+            size=ceil(sum(sizes.values()) / 10**9),
+            clinics=counted(store.table.least, "other clinic", "other clinics"),
+        )
 
     def is_online(self, member: NodeId) -> bool:
         """Whether a member has answered the last contact, and no dial has failed since."""
@@ -577,9 +605,17 @@ class Replicator:
             log.warning("deletion_not_noted", study=study_uid, cause=fault.what)
             return
         self.lost = {uid: loss for uid, loss in self.lost.items() if uid != study_uid}
-        if coordinator is not None:
+        if coordinator is None:
+            parts.deletions.add(study_uid)
+        else:
             parts.contacts.renew_now(coordinator)
         parts.offers.worker.wake()
+
+    async def _forget_erased(self, _: None) -> None:
+        """Follow new erasures of own studies that are not here."""
+        if (parts := self._parts) is not None:
+            with logged("erasure_not_noted"):
+                await parts.watcher.forget_erased()
 
     async def _note_erased(self, study: RemovedStudy) -> None:
         """Record that instances of a study were erased at all members, and are hidden here."""

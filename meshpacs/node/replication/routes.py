@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.routes import Routes, SendEvents, absolute_path
 from meshpacs.node.core.view_json import to_json
 from meshpacs.node.replication.replicator import Replicator
@@ -21,6 +22,17 @@ async def _copies(at_risk: StudiesAtRisk, study_states: StudyStates, *, study: s
 async def _all_at_risk(at_risk: StudiesAtRisk) -> object:
     """Like `GET /v1/copies`, with all studies at risk instead of the first 20."""
     return await at_risk.overview(ALL)
+
+
+@ROUTES.add("POST /v1/copies/holders/preview")
+async def _preview_holders(
+    context: NodeContext, copies: Replicator, *, allowed: list[str]
+) -> object:
+    """`warning` says if deleted studies would come back with only these ids as holders."""
+    doubt = await copies.warn_of_holders(
+        [n for n in context.other_archives() if n.hex() in allowed]
+    )
+    return {"warning": f"{doubt.what} {doubt.mend}" if doubt else ""}
 
 
 @ROUTES.add("GET /v1/copies/popular")

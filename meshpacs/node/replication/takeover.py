@@ -62,7 +62,11 @@ class Takeover(Component):
         successors = {origin: owner for origin, owner in owners.items() if owner != origin}
         allowed = {o: allowed_holders(context, o, owner) for o, owner in owners.items()}
 
+        others = context.other_archives()
+
         def note() -> None:
+            for uid in self._store.table.stranded(others, allowed.get(context.node) or others):
+                self._store.undo_deletion(uid)
             if self._store.table.set_owners(successors, allowed):
                 self._store.accepted.count_kept()
                 self._store.accepted.drop_excluded()

@@ -161,7 +161,7 @@ class CopiesView(Frozen):
     always_on: AlwaysOnView | None = None
     """None unless some members close, and others are always on and have answered."""
     nowhere_else: int = 0
-    """Studies that are here and have no counted copy elsewhere, including restricted ones."""
+    """Studies that are here and have no copy elsewhere, including restricted ones."""
     delay_limit: DelayLimitView = DelayLimitView()
     """The speeds of copies and prefetches, with packet headers.
 

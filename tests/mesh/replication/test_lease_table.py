@@ -135,6 +135,38 @@ def test_a_lost_study_is_fetched_again_but_not_one_that_a_user_deleted():
     assert deleted.settled == (SOUTH, NORTH)
 
 
+def test_only_a_deleted_study_with_enough_copies_may_be_cached():
+    for holders, declined, expected in (
+        ((SOUTH, EAST), True, True),
+        ((SOUTH, EAST), False, False),
+        ((SOUTH,), True, False),
+    ):
+        table = copied(*holders)[NORTH]
+        table.forget_own(UID, declined=declined)
+        assert (table.absent(), table.may_be_cached(UID)) == ([UID], expected)
+
+
+def test_a_deleted_study_comes_back_only_if_no_clinic_can_replace_a_newly_barred_holder():
+    table = copied(SOUTH, EAST)[NORTH]
+    others = SOUTH, EAST, WEST
+    assert not table.stranded(others, [])  # it is here
+    table.forget_own(UID, declined=True)
+    assert not table.stranded(others, [SOUTH, WEST])
+    assert table.stranded(others, [SOUTH]) == {UID: STUDY.bytes}
+    table.set_owners({}, {NORTH: [NORTH, SOUTH]})
+    assert not table.stranded(others, [SOUTH])
+
+
+def test_a_copy_whose_lease_ends_is_lost_unless_its_holder_is_barred():
+    members = copied(SOUTH)
+    table = members[NORTH]
+    table.forget_own(UID, declined=True)
+    table.record(SOUTH, NOW, [], NOW, (0, 1))
+    assert table.lost() == {UID: False}
+    table.set_owners({}, {NORTH: [NORTH]})
+    assert table.lost() == {}
+
+
 def test_erased_instances_are_not_fetched_again_from_a_holder_that_still_has_them():
     members = copied(SOUTH)
     members[NORTH].hold_own(study(instances=2), NOW, erased=True)

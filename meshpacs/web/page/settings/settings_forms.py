@@ -40,6 +40,7 @@ from meshpacs.node.core.config_change import preview_settings, typed_value
 from meshpacs.node.core.config_file import FIELDS, load_config, toml_value
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.default_issuer import default_issuer
+from meshpacs.node.core.listed_clinics import HOLDER_KEYS
 from meshpacs.operation.backup.backup import (
     check_is_no_file,
     encrypted_backups,
@@ -62,7 +63,7 @@ from meshpacs.web.listeners import (
 )
 from meshpacs.web.page.advice import advice_text
 from meshpacs.web.page.form_answers import LastPage
-from meshpacs.web.page.forms import read_form
+from meshpacs.web.page.forms import Doubt, read_form
 from meshpacs.web.page.settings.settings import settings_page
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
@@ -489,12 +490,16 @@ class SettingsForms(Views):
             changes = {k: v for k, v in form.values(fields, config).items() if v != before[k]}
             changes = await trio.to_thread.run_sync(context.listed_clinics.with_ids, changes)
             _check_stays_reachable(request, changes)
+            if "anyway" not in sent and not HOLDER_KEYS.isdisjoint(changes):
+                await self._check_holders(changes)
             if "test" in sent:  # first, because a form that shows an error has saved nothing
                 new = await trio.to_thread.run_sync(preview_settings, context.config.file, changes)
                 await self._node.notifier.send_test(new)
             host = fields.get("certificate_host", "").strip()
             prepare = partial(prepare_listeners, context.home, host=host)
             await self._node.change_settings(changes, prepare)
+        except Doubt:
+            raise
         except MeshError as error:
             words = partial(_in_page_words, texts=texts_of(request), file=context.config.file)
             raise LocalFault(words(error.what), words(error.mend)) from error
@@ -505,6 +510,13 @@ class SettingsForms(Views):
                 return key_page
         result = "settings.tested" if "test" in sent else "settings.saved"
         return done(request, f"/settings/{form.name}", result)
+
+    async def _check_holders(self, changes: Mapping[str, Value]) -> None:
+        """Raise `Doubt` if a change would bring deleted studies back."""
+        context = self._node.context
+        new = await trio.to_thread.run_sync(preview_settings, context.config.file, changes)
+        if warning := await self._node.copies.warn_of_holders(context.listed_clinics.holders(new)):
+            raise Doubt(warning, "anyway")
 
     @get("/settings/authority.pem", UserRole.ADMINISTRATOR)
     async def authority(self, _request: Request) -> Response:

@@ -89,6 +89,7 @@ export class Labels {
   #origin({ study: { owners }, here }) {
     if (!owners) return "";
     if (owners.is_ours && here) return this.#texts.here;
+    if (owners.is_ours && owners.names.length === 1) return this.#texts.from_copies;
     return this.#texts.from.replace("{clinics}", () => owners.names.join(", "));
   }
 
