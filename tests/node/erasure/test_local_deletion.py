@@ -158,10 +158,10 @@ async def test_a_fetch_that_starts_while_members_are_asked_prevents_the_deletion
                 go_on.set()
         assert (done[0].instances, held(sued)) == (3, 3)
 
-        def removed(study, here, newest):
+        def removed(study, here, newest, **options):
             with pytest.raises(LocalFault, match="being deleted"):
                 trio.from_thread.run(sued.fetch, STUDY)
-            return remove_study(study, here, newest)
+            return remove_study(study, here, newest, **options)
 
         monkeypatch.setattr(archive, "remove_study", removed)
         monkeypatch.setattr("meshpacs.mesh.fetching.fetch_manager.BLOCKED_S", 0)
