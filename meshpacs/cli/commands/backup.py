@@ -246,7 +246,7 @@ def _show_key(key: str, *, err: bool = False) -> None:
 def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
     from meshpacs.node.core.view_json import to_json
 
-    state = "everything" if is_whole else "the present archive"
+    state = "everything" if is_whole and not done.elsewhere else "the present archive"
     yield (
         f"{folder} has {state if done.tally.complete else 'the readable images'} of "
         f"{done.record.name or 'this node'}: {_amount(done.record)}. "
@@ -256,6 +256,9 @@ def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
         yield "It is encrypted."
     else:
         yield "It is not encrypted: whoever finds it can read the images and this node's keys."
+    if done.elsewhere:
+        deleted = plural(done.elsewhere, "own study was", "own studies were")
+        yield f"{deleted} deleted here, and only other clinics keep the images for good."
     if done.recoverable:
         yield f"It keeps {plural(done.recoverable, 'deleted image')} for up to 30 days."
     yield from tally_lines(to_json(done.tally), "in the backup")

@@ -105,6 +105,8 @@ class BackupDone(Frozen):
     kept: tuple[KeptFile, ...] = ()
     is_encrypted: bool = False
     tally: Tally = Tally()
+    elsewhere: int = 0
+    """Own studies that were deleted here, and that other clinics keep."""
 
     def faults(self) -> list[LocalFault]:
         """The problems of missing or damaged files in the home."""
@@ -617,7 +619,7 @@ class _Backup(Component):
         return BackupDone(
             record, self._copied, self._copied_bytes, studies_of(index, unreadable),
             tuple(review.missing), review.recoverable, tuple(kept), target.coding.key is not None,
-            self._tally(index, unreadable, hidden),
+            self._tally(index, unreadable, hidden), _count_elsewhere(index),
         )  # fmt: skip
 
     def _tally(
@@ -680,6 +682,12 @@ def _files(home: Home, images: Path) -> Iterator[Path]:
         )
         paths = (here / name for name in sorted(names))
         yield from (path for path in paths if is_wanted(path) and path.is_file())
+
+
+def _count_elsewhere(index: sqlite3.Connection) -> int:
+    with suppress(sqlite3.OperationalError):  # the index is not upgraded yet
+        return int(index.execute("SELECT count(DISTINCT study_uid) FROM absent_now").fetchone()[0])
+    return 0
 
 
 def _copy_database(source: Path, target: Path) -> None:

@@ -5,7 +5,9 @@ from functools import partial
 import pytest
 import trio
 
+from meshpacs.cli.commands.backup import _backup_lines
 from meshpacs.node.replication.link_pool import Requests
+from meshpacs.operation.backup.backup import back_up
 from tests import waiting
 from tests.features.export.test_archive_export import image, take_in
 from tests.node.whole_nodes import local_mesh
@@ -132,6 +134,15 @@ async def test_a_late_series_of_an_opened_study_is_not_cache(with_room):
     assert len(nord.context.archive.study_entries(FIRST)) == 2
     await until_view(nord, owed=0, only_here=0)
     await until_cached(nord, 0)
+
+
+async def test_a_backup_counts_the_studies_that_are_only_elsewhere(with_room, tmp_path):
+    nord, *_ = with_room
+    folder = tmp_path / "backup"
+    done = await trio.to_thread.run_sync(back_up, nord.home, folder, lambda *_: None)
+    first, *rest = _backup_lines(done, folder, is_whole=True)
+    assert "everything" not in first
+    assert any(str(line).startswith("2 own studies were deleted here") for line in rest)
 
 
 async def test_a_popular_study_that_all_other_clinics_keep_lacks_no_copy(with_room):
