@@ -218,7 +218,8 @@ class CopyingNodes(FetchNodes):
 
     def record(self, node):
         """As `Roster`."""
-        return SimpleNamespace(record=SimpleNamespace(copy_holders=self.of(node).allowed_holders()))
+        allowed = self.of(node).allowed_holders()
+        return SimpleNamespace(record=SimpleNamespace(copy_holders=allowed, holder_sets=None))
 
     def members(self):
         """As `Roster`."""
