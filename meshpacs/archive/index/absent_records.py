@@ -66,6 +66,11 @@ class AbsentRecords(Component):
         select = "SELECT record FROM absent_studies WHERE study_uid = ?"
         return self._shown(self._index.column(select, study_uid))
 
+    def was_deleted(self, study_uid: str) -> bool:
+        """Whether a deletion has written a study's record. A refilled one has no arrival."""
+        select = "SELECT 1 FROM absent_studies WHERE study_uid = ? AND study IS NOT NULL"
+        return bool(self._index.column(select, study_uid))
+
     def study_uids(self) -> tuple[str, ...]:
         """The studies that have a record."""
         return self._index.column("SELECT DISTINCT study_uid FROM absent_studies")

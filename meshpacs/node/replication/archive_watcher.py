@@ -48,6 +48,8 @@ class _StudyNow(Frozen):
     """Whether this clinic owns part of the study, or has received additions to it."""
     received: bool
     """Whether instances are here that were not fetched."""
+    deleted: bool
+    """Whether nothing of it is here, because it was deleted."""
     lost: bool
     """Whether the disk has lost part of the study, or the study has grown after a deletion."""
     restricted: bool
@@ -261,6 +263,7 @@ class ArchiveWatcher:
                     study=study,
                     own=own,
                     received=own and bool(archive.own_entries(uid)),
+                    deleted=not (entries or lacks) and archive.absent.was_deleted(uid),
                     lost=lacks,
                     restricted=uid in restricted,
                     erased=erased,
@@ -301,6 +304,8 @@ class ArchiveWatcher:
         if is_empty and now.given_up and not now.lost:
             # An erasure has left nothing to look after, so nothing is fetched back.
             store.forget_study(uid)
+        elif now.deleted and is_listed_as_own:
+            store.note_deleted(uid, None)  # a crash has followed the deletion
         elif is_empty or now.lost:
             return self._note_loss(now, now_s, is_listed=copy is not None)
         elif now.passed_on and is_listed_as_own and not now.restricted:

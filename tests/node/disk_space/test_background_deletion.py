@@ -143,6 +143,20 @@ async def test_a_damaged_copy_keeps_its_study_and_is_not_read_again_and_again(cl
     assert (len(asked), here(nord)) == (2, [1, 2, 3])
 
 
+async def test_a_study_stays_deleted_after_a_crash_before_replication_has_heard(
+    clinics, monkeypatch
+):
+    nord = clinics[0]
+    monkeypatch.setattr(nord.context.events.deleted, "_listeners", [])
+    await nord.service.copies.replace_own(*nord.context.archive.study_uids())
+    await leased(nord, 2)
+    await nord.service.deletion.delete(FIRST, confirmed=True)
+    await nord.stop()
+    await nord.start()
+    await trio.sleep(60)
+    assert (here(nord), (await nord.service.copies.overview()).owed) == ([2, 3], 0)
+
+
 async def test_a_request_takes_the_reserve_of_a_full_disk(clinics, monkeypatch):
     nord = clinics[0]
     reserve = nord.home.archive / "reserve"
