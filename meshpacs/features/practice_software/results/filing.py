@@ -287,8 +287,12 @@ class Filing(Component):
         """Whether a Patient ID may be this clinic's. Others cast no doubt on its examinations.
 
         A member's issuer is foreign even without any order, unless the practice software uses it.
+        So is the issuer of a CD that staff have linked with another Patient ID of this clinic.
         """
-        if patient.issuer in self._members_issuers():
+        own = self._node.patients.own_issuer
+        linked = self._node.patients.links.linked_ids(patient.patient_id)
+        has_other_id = any(one.issuer == own and one.number != patient.number for one in linked)
+        if patient.issuer in self._members_issuers() or (has_other_id and patient.issuer != own):
             return await self._node.practice_store.orders.has_issuer(patient.issuer)
         return not await self._has_foreign_issuer(patient)
 

@@ -362,3 +362,15 @@ async def test_a_merge_that_is_taken_back_withdraws_from_the_surviving_chart(pra
     await practice.settle()
     assert view.results_withdrawn
     assert ("9", f"P{ONE}", "W") in charted(practice)
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+async def test_a_cd_that_is_linked_with_another_id_holds_back_no_result(practice, is_linked):
+    otto = {"PatientName": "Fremd^Otto", "PatientBirthDate": "19551103", "StudyDate": "20190101"}
+    await practice.store("1.7", PatientID="6", **otto)
+    await practice.store("1.8", PatientID="5", IssuerOfPatientID="ELSEWHERE", **otto)
+    if is_linked:
+        await practice.node.service.match_decisions.decide("1.7", "1.8", "dora", same=True)
+    await practice.store(ONE, StudyDate=today(), PatientID="5")
+    await practice.settle()
+    assert sent(practice, "PID", 3) == (["5"] if is_linked else [])
