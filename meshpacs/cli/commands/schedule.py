@@ -240,6 +240,8 @@ def _check_unused(home: Home, typed: "Entry", stored: "Entry | None" = None) -> 
     checked = client.post("/v1/patients/check", body, answer_s=FIND_S)
     if checked["warning"]:
         raise LocalFault(checked["warning"], "If they are right, add --anyway.")
+    if checked["in_worklist"] and not (stored and stored.patient_id == entry.patient_id):
+        yield warning(checked["in_worklist"])
     known = checked["differing"]
     if name := known["patient_name"]:
         yield warning(f"The archive has the name {person_name(name)} for this Patient ID.")

@@ -3,11 +3,14 @@
 Nothing is kept here, so the answers follow each correction and erasure.
 """
 
+from collections.abc import Iterable
+
 from meshpacs.common.structs import Frozen
-from meshpacs.dataset.attributes import stripped_text
-from meshpacs.node.patients.patients import Patients
+from meshpacs.dataset.attributes import PATIENT_ID, stripped_text
+from meshpacs.node.patients.patients import IN_WORKLIST, Patients
 from meshpacs.node.patients.person import SEX, are_one_person, patient_in
 from meshpacs.node.patients.views import StudyPatient
+from meshpacs.query.merge import Match
 from meshpacs.query.same_person import Demographics, Ids, compare
 
 
@@ -47,6 +50,13 @@ async def differing_values(patients: Patients, typed: StudyPatient) -> KnownValu
         patient_name=names[0] if is_other_name else "",
         birth_date=dates[0] if is_other_date else "",
     )
+
+
+def worklist_warning(patient: StudyPatient, scheduled: Iterable[Match]) -> str:
+    """The warning if one of the scheduled patients is somebody else with a patient's ID."""
+    with_id = (m.record for m in scheduled if stripped_text(m.record, PATIENT_ID) == patient.number)
+    is_shared = any(compare(patient, patient_in(one), Ids.LINKED).is_other for one in with_id)
+    return IN_WORKLIST if patient.number and is_shared else ""
 
 
 def _agree(name: str, other: str) -> bool:

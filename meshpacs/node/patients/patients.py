@@ -51,6 +51,8 @@ from meshpacs.query.same_person import Demographics, Ids, Patient, alike_names, 
 KNOWN_S = 60.0
 """Seconds for which a study's patient is cached, in case this node misses a decision."""
 
+IN_WORKLIST = phrase("Another patient in the worklist has this Patient ID.")
+
 
 class InUse(LocalFault):
     """An identifier belongs to another patient.
@@ -213,10 +215,7 @@ class Patients(Component):
             compare(own, other, Ids.LINKED) for other in scheduled if other.number == own.number
         ]
         if reasons and not any(reason.is_id_confirmed for reason in reasons):
-            raise InUse(
-                "Another patient in the worklist has this Patient ID.",
-                "Check it, and the name and birth date.",
-            )
+            raise InUse(IN_WORKLIST, "Check it, and the name and birth date.")
 
     async def person_of(self, study_uid: str) -> Person:
         """The patient of a study.

@@ -4,7 +4,7 @@ from meshpacs.common.ids import short
 from meshpacs.common.patient_id import parse_patient_id
 from meshpacs.node.core.routes import Routes
 from meshpacs.node.core.view_json import Names
-from meshpacs.node.patients.known_patient import differing_values
+from meshpacs.node.patients.known_patient import differing_values, worklist_warning
 from meshpacs.node.patients.match_decisions import MatchDecisions
 from meshpacs.node.patients.patients import InUse, Patients
 from meshpacs.node.patients.timeline import find_timeline
@@ -24,14 +24,19 @@ async def _check(
 ) -> object:
     """Returns a `warning` if the Patient ID or accession number is another patient's.
 
-    Otherwise `differing` has the archive's name and birth date, where the given ones differ.
+    Otherwise `differing` has the archive's name and birth date, where the given ones differ, and
+    `in_worklist` warns if somebody else is scheduled under the ID.
     """
     patient = StudyPatient(patient_id, "", patient_name, birth_date)
     try:
         await patients.check_unused(patient, accession)
     except InUse as fault:
         return {"warning": str(fault)}
-    return {"warning": "", "differing": await differing_values(patients, patient)}
+    return {
+        "warning": "",
+        "differing": await differing_values(patients, patient),
+        "in_worklist": worklist_warning(patient, await patients.scheduled()),
+    }
 
 
 @ROUTES.add("POST /v1/patients/priors")

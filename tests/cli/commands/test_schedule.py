@@ -105,6 +105,10 @@ def test_the_patient_id_of_somebody_else_needs_anyway_and_an_erasure_names_entri
         assert not mistyped.exit_code
         assert "has the birth date 1970-01-01" in mistyped.output
         assert "Changed:" in mistyped.output
+        new = *add, "--patient-id", "5", "--name"
+        assert "Another" not in run(*new, "Neu, Nora", "--accession", "N").output
+        assert "Another" not in run("schedule", "change", "N", "--name", "Alt, Otto").output
+        assert "Another patient in the worklist" in run(*new, "Neu, Nora").output
         erased = run("erase", "1.1", "--reason", "requested", "--yes")
     assert "The name stays in the worklist: NEXT." in erased.output
 

@@ -194,7 +194,10 @@ async def test_two_people_are_scheduled_under_one_id_only_after_a_warning(nord, 
     assert not await warning("new", nora)
     assert "Another patient in the worklist" in await warning("new", otto)
     assert "Another patient in the worklist" in await warning(entry, otto | judged)
+    day = f"/scheduled?day={FORM['date']}"
+    assert b"Another patient in the worklist" not in (await person.get(day)).body
     assert not await warning("new", otto | {"anyway": "on"})
+    assert (await person.get(day)).body.count(b"Another patient in the worklist") == 3
 
 
 async def test_capitals_and_an_omitted_birth_date_get_no_warning(nord, tmp_path):

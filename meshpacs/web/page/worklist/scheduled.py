@@ -46,7 +46,7 @@ from meshpacs.features.prefetch.views import PriorsView
 from meshpacs.features.prefetch.worklist import prefetched_priors
 from meshpacs.features.reports.report_states import ReportStates
 from meshpacs.features.reports.views import ReportState
-from meshpacs.node.patients.known_patient import differing_values, known_patient
+from meshpacs.node.patients.known_patient import differing_values, known_patient, worklist_warning
 from meshpacs.node.patients.patients import InUse
 from meshpacs.node.patients.person import patient_in, study_uid_of
 from meshpacs.node.patients.timeline import Timeline
@@ -148,6 +148,7 @@ class ScheduledViews(Views):
             [match for timeline in timelines for match, _ in timeline.studies],
             {node: absence for timeline in timelines for node, absence in timeline.absent.items()},
         )
+        scheduled = await self._node.patients.scheduled()
         offered = {today, day, *sorted(day for day in counts if day > today)[: DAYS_SHOWN - 1]}
         return self._writer.page(
             request,
@@ -171,6 +172,7 @@ class ScheduledViews(Views):
                 for department in await DepartmentStore(self._node.practice_store).all()
                 if department.kept and department.decision is Decision.UNDECIDED
             ],
+            id_warning=lambda entry: worklist_warning(entry.patient, scheduled),
             iso_day=_iso_day,
             first_row=start,
             priors_shown=PRIORS_SHOWN,
