@@ -112,3 +112,10 @@ async def test_an_announced_change_takes_the_order_along(clinic, event, is_repla
     assert await found(clinic) == {"A1": ["4712"]}
     (rule,) = clinic.node.context.archive.corrections.of("1.1")
     assert rule.replaces_person is is_replaced
+
+
+async def test_the_preview_names_an_emptied_weight_in_words(clinic, tmp_path):
+    await add_series(clinic, PatientID="4711", PatientWeight="71", **ANNA)
+    person = await browser(clinic.node, tmp_path, UserRole.ADMINISTRATOR)
+    typed = dict(zip(("name", "number", "birth_date"), IDA, strict=False))
+    assert b"<td>Weight (kg)</td>" in (await person.post("/patients/1.1/correct", typed)).body
