@@ -68,10 +68,15 @@ class OperatedNode(NodeService):
 
             withheld = set[str]()
 
-            async def find_withheld() -> None:
+            async def find_unseen() -> None:
                 arrived = {uid: study for (study, _), uid in source.tally.samples.items()}
                 studies, hidden = await self.erased_copies.withheld_among(arrived)
                 withheld.update(studies, (arrived[uid] for uid in hidden))
+                imported = set(arrived.values())
+                for question in () if issuer else await self.local_patients.open_questions():
+                    if question.study_uid in imported:
+                        note = foreign_ids.note_outside
+                        await self.context.executor.read(note, question.patient.number, imported)
 
             def completed(summary: ImportSummary) -> ImportSummary:
                 return replace(
@@ -82,7 +87,7 @@ class OperatedNode(NodeService):
                     withheld_studies=tuple(sorted(withheld)),
                 )
 
-            importing = RunningImport(source, completed, find_withheld)
+            importing = RunningImport(source, completed, find_unseen)
             try:
                 yield importing
                 with logged("corrections_stopped"):

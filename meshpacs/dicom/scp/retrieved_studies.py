@@ -181,11 +181,13 @@ async def _studies_of_patient(
         found = await _without_strangers(association, found)
         outside = await _without_strangers(association, outside)
     found = found or outside
+    present_id = patient_id
     for survivor in _survivors(association, patient_id, asked_issuer)[-1:] if not found else ():
+        present_id = survivor.number
         answer = await _find_patient(association, survivor)
         found = [match for match in answer.matches if patient_id_in(match.record) == survivor]
     patients = _one_person(association, found, outside)
-    if with_priors and (priors := await _relabelled_priors(association, patient_id, asked_issuer)):
+    if with_priors and (priors := await _relabelled_priors(association, present_id, asked_issuer)):
         patients = _selected(association, priors.matches) | patients
         found = [*found, *priors.matches]
         answer = priors if priors.result.report else answer  # only the mesh tells what is missing
@@ -254,12 +256,14 @@ async def _relabelled_priors(
         own = await labels.own_studies(sought.ids) if sought.is_secret else None
     key = PATIENT_ID, tuple(sorted({prior_id.number for prior_id in sought.ids}))
     answer = await _find_matches(association, key, named=sought.named, local_only=sought.is_secret)
-    priors = [
-        match
-        for match in answer.matches
-        if (own is None or study_uid_of(match) in own)
-        and await _is_prior(association, match, patient_id, issuer, matched)
-    ]
+    found = [match for match in answer.matches if own is None or study_uid_of(match) in own]
+    if sought.without_id:
+        key = STUDY_INSTANCE_UID, tuple(sorted({prior.study_uid for prior in sought.without_id}))
+        by_uid = await _find_matches(
+            association, key, named=sought.named, local_only=sought.is_secret
+        )
+        found += by_uid.matches
+    priors = [m for m in found if await _is_prior(association, m, patient_id, issuer, matched)]
     return replace(answer, matches=priors)
 
 

@@ -11,7 +11,7 @@ from enum import Enum, auto
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Component, asdict, replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import (
     ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
@@ -21,7 +21,12 @@ from meshpacs.dataset.attributes import (
     Record,
 )
 from meshpacs.node.local_ids.local_labels import LocalLabels
-from meshpacs.node.local_ids.local_patients import LocalPatients, whole_ids, with_person_tags
+from meshpacs.node.local_ids.local_patients import (
+    LocalPatients,
+    as_unsent,
+    whole_ids,
+    with_person_tags,
+)
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_id_in, patient_in, record_of
 from meshpacs.node.patients.views import StudyPatient
@@ -193,12 +198,14 @@ class IdSearches(Component):
                 if priors := await self._labels.prior_ids(number, {}):
                     people = await self._local_patients.with_id(number)
                     linked = [prior_id for prior_id in priors.ids if prior_id.number != number]
-                    confirmed |= dict.fromkeys(linked, people)
-                    further |= {(number, prior_id) for prior_id in linked}
+                    shown = *linked, *(patient.patient_id for patient in priors.without_id)
+                    confirmed |= dict.fromkeys(shown, people)
+                    further |= {(number, prior_id) for prior_id in shown}
+                    queries += priors.by_uid(query)
                     if not priors.is_secret or isinstance(query, UnsentQuery):
                         ids.update(linked)
                     elif linked:
-                        unsent.append(UnsentQuery(**asdict(_with_ids(query, linked))))
+                        unsent.append(as_unsent(_with_ids(query, linked)))
                     named = (*(named or ()), *priors.named)
             queries.append(replace(_with_ids(query, ids), named=named))
         widened = replace(search, former_ids=tuple(further))

@@ -18,7 +18,7 @@ from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, R
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.local_ids.local_matches import LocalMatches, Matched
-from meshpacs.node.local_ids.local_patients import LocalPatients
+from meshpacs.node.local_ids.local_patients import LocalPatients, as_unsent, for_studies
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import (
@@ -48,8 +48,15 @@ class PriorIds(NamedTuple):
     """The local ID, and those that are linked with it or match it."""
     named: tuple[NamedPatient, ...]
     """The spellings by which separate practices are asked."""
+    without_id: tuple[StudyPatient, ...]
+    """The confirmed priors that only their Study Instance UID finds."""
     is_secret: bool = False
     """Whether only this archive may be asked by these IDs."""
+
+    def by_uid(self, query: Query) -> list[Query]:
+        """The query, if any, that asks the same about the priors `without_id`."""
+        asked = as_unsent(query) if self.is_secret else query
+        return for_studies(replace(asked, named=self.named), self.without_id)
 
 
 class _LastUse(NamedTuple):
@@ -104,13 +111,15 @@ class LocalLabels(Component):
         ids = tuple(dict.fromkeys(patient_id for person in people for patient_id in person.numbers))
         if not ids:
             return None
+        without_id = tuple(patient for person in people for patient in person.without_id)
         if await self._naming.kept_inside(ids):
-            return PriorIds(ids, (), is_secret=True)
+            own = filter(lambda patient: self._ownership.owns(patient.study_uid), without_id)
+            return PriorIds(ids, (), await self._context.executor.read(tuple, own), is_secret=True)
         people = await self._patients.with_all_names(people)
         named = await self._patients.name(
             [patient for person in people for patient in person.described]
         )
-        return PriorIds((*ids, *matches), named)
+        return PriorIds((*ids, *matches), named, without_id)
 
     async def own_studies(self, ids: Collection[PatientId]) -> dict[str, PatientId]:
         """The studies here with these IDs that this clinic owns, each with its ID.
@@ -135,7 +144,7 @@ class LocalLabels(Component):
     async def of_match(self, match: Match, matched: Matched) -> Label | None:
         """The label for a patient or study with `PERSON_TAGS`; None if it keeps its own values."""
         person = self._patients.person(match)
-        if not person.patient.number or self._patients.is_mixed(match.patients):
+        if not (person.patient.number or person.linked) or self._patients.is_mixed(match.patients):
             return None
         if namesake := matched.get((person.patient, study_uid_of(match))):
             return await self._of_matching(person.patient, namesake)
@@ -218,7 +227,7 @@ class LocalLabels(Component):
         """A person under the local ID of their newest order or step, or else their newest study."""
         surviving = set[str]()
         for patient_id in person.numbers:
-            if await self.is_local(patient_id):
+            if patient_id.number and await self.is_local(patient_id):
                 *_, last = patient_id, *self._patients.links.survivors(patient_id)
                 surviving.add(last.number)
         if surviving == {person.patient.number} and await self.is_local(person.numbers[0]):

@@ -9,7 +9,8 @@ examination is not preferred to earlier ones, because its ID may be the mistyped
 the ID, and is clearly none of these people, is a *stranger*. An ID that means nobody has none.
 
 Under another member's issuer, an equal ID is mere chance. So there the doubt is reversed: such a
-patient is a stranger unless she is linked, or probably the same person and no placeholder.
+patient is a stranger unless she is linked, or probably the same person and no placeholder. That
+also holds for a placeholder on another institution's CD. A merged ID means whom its survivor means.
 
 An order may leave out a study with this clinic's own issuer. That is the patient's own under an
 emergency alias, or somebody else's under a mistyped ID, and the data look alike. Sending the wrong
@@ -25,10 +26,13 @@ from itertools import combinations
 
 from meshpacs.archive.index.patient_studies import FirstImage
 from meshpacs.common.errors import MeshError
+from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.common.patient_id import PatientId
-from meshpacs.common.structs import Component, Frozen, replace
+from meshpacs.common.structs import Component, Frozen, asdict, replace
 from meshpacs.dataset.attributes import (
+    ISSUER_OF_PATIENT_ID,
     PATIENT_ID,
+    STUDY_INSTANCE_UID,
     Level,
     stripped_text,
     tag_of,
@@ -51,8 +55,9 @@ from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.search.finder import Finder
 from meshpacs.node.worklist.ordered_studies import OrderedStudies, OrderedStudy
 from meshpacs.query.merge import Match
+from meshpacs.query.naming import exact_values
 from meshpacs.query.order import ACCESSION, STUDY_DATE, STUDY_TIME, moment_of
-from meshpacs.query.query import Query
+from meshpacs.query.query import Query, UnsentQuery
 from meshpacs.query.same_person import Ids, compare
 
 
@@ -91,7 +96,8 @@ class LocalPatients(Component):
         studies = await self._studies_with(number)
         orders = await self._orders.with_ids([number])
         meant = await self._meant(number, studies, orders)
-        theirs = [study for study in studies if not _is_stranger(patient_in(study.record), meant)]
+        strangers = await self._strangers([patient_in(s.record) for s in studies], meant, studies)
+        theirs = [study for study in studies if patient_in(study.record) not in strangers]
         return self._people_in(theirs) or meant
 
     async def strangers_among(
@@ -111,13 +117,37 @@ class LocalPatients(Component):
             here = [*map(patient_in, stored), *(order.patient for order in orders)]
             for number, found in self._contested(patients, here).items():
                 its_orders = [order for order in orders if order.patient.number == number]
-                meant = await self._meant(number, await self._studies_with(number), its_orders)
-                strangers |= {
-                    patient: meant
-                    for patient in found
-                    if _is_stranger(patient, meant, is_members=self._is_members(patient))
-                }
+                studies = await self._studies_with(number)
+                meant = await self._meant(number, studies, its_orders)
+                if not its_orders and all(one.patient.issuer != self._own_issuer for one in meant):
+                    for survivor in self._links.survivors(PatientId(number, ""))[-1:]:
+                        meant = await self.with_id(survivor.number) or meant
+                strangers |= dict.fromkeys(await self._strangers(found, meant, studies), meant)
         return strangers
+
+    async def _strangers(
+        self, patients: Iterable[StudyPatient], meant: Sequence[Person], studies: Sequence[Match]
+    ) -> set[StudyPatient]:
+        """The strangers among patients with one ID, given its people and its local studies."""
+        outside = await self._outside_placeholders(studies)
+        return {
+            patient
+            for patient in patients
+            if _is_stranger(
+                patient, meant, is_foreign=patient in outside or self._is_members(patient)
+            )
+        }
+
+    async def _outside_placeholders(self, studies: Sequence[Match]) -> set[StudyPatient]:
+        """The unidentified patients with one ID whose studies all come from another institution."""
+        if not (unnamed := set(filter(is_unidentified, {patient_in(s.record) for s in studies}))):
+            return set()
+        outside = await self._outside_studies(min(patient.number for patient in unnamed))
+        return unnamed - {patient_in(s.record) for s in studies if study_uid_of(s) not in outside}
+
+    async def _outside_studies(self, number: str) -> set[str]:
+        read = self._context.archive.outside_studies
+        return await self._context.executor.read(read, number, self._own_issuer)
 
     async def has_open_question(self, strangers: Mapping[StudyPatient, Sequence[Person]]) -> bool:
         """Whether one of `strangers_among` may be an ordered patient under another name."""
@@ -152,10 +182,13 @@ class LocalPatients(Component):
             meant = await self._meant(number, studies, its_orders)
             ordered = min((replace(order.patient, issuer="") for order in its_orders), key=str)
             issuers = {self._own_issuer, *(order.patient.issuer for order in its_orders)}
+            strangers = await self._strangers(
+                [patient_in(s.record) for s in studies], meant, studies
+            )
             for study in studies:
                 patient = patient_in(study.record)
                 is_rejected = any(person.rejects(patient) for person in meant)
-                if patient.issuer in issuers and not is_rejected and _is_stranger(patient, meant):
+                if patient.issuer in issuers and not is_rejected and patient in strangers:
                     question = OrderQuestion(study_uid_of(study), patient, ordered)
                     questions.setdefault(patient, question)
         return list(questions.values())
@@ -171,7 +204,7 @@ class LocalPatients(Component):
             for order in by_id.get(patient.number, ())
             if not _has_same_values(order.patient, patient)
             and not self._is_members(patient)
-            and compare(order.patient, patient, Ids.LINKED).is_other
+            and (compare(order.patient, patient, Ids.LINKED).is_other or is_unidentified(patient))
         }
 
     def _contested(
@@ -189,6 +222,7 @@ class LocalPatients(Component):
                 others
                 or (names and self._is_members(patient) and is_unidentified(patient))
                 or self._links.rejections_of(patient)
+                or self._links.survivors(PatientId(patient.number, ""))
             ):
                 contested.setdefault(patient.number, []).append(patient)
         return contested
@@ -202,11 +236,12 @@ class LocalPatients(Component):
             ordered = [study for study in studies if _is_for_one_of(study, orders)]
             return self._people_in([*map(self._as_match, orders), *ordered])
         people = self._people_in(studies)
+        if people[1:] and (unnamed := await self._outside_placeholders(studies)):
+            people = [person for person in people if person.patient not in unnamed] or people
         if not any(_is_stranger(one.patient, [other]) for one, other in combinations(people, 2)):
             return people
         own_issuer = self._own_issuer
-        context = self._context
-        outside = await context.executor.read(context.archive.outside_studies, number, own_issuer)
+        outside = await self._outside_studies(number)
         examined_here = [study for study in studies if study_uid_of(study) not in outside]
         given_our_id = [study for study in studies if patient_in(study.record).issuer == own_issuer]
         return self._people_in(examined_here or given_our_id or studies)
@@ -280,6 +315,23 @@ def whole_ids(query: Query) -> tuple[str, ...]:
     return tuple(value for value in values if value.strip('"') and not set(value) & set("*?"))
 
 
+def as_unsent(query: Query) -> UnsentQuery:
+    """A query that only this node's archive gets."""
+    return query if isinstance(query, UnsentQuery) else UnsentQuery(**asdict(query))
+
+
+def for_studies(query: Query, patients: Iterable[StudyPatient]) -> list[Query]:
+    """The query, if any, that asks the same about the studies of patients without a Patient ID."""
+    uids = {patient.study_uid for patient in patients}
+    if asked := exact_values(query, STUDY_INSTANCE_UID):
+        uids &= set(asked)
+    if not uids or query.level is Level.PATIENT:
+        return []
+    keys = {tag: () if tag in (PATIENT_ID, ISSUER_OF_PATIENT_ID) else v for tag, v in query.keys}
+    keys[STUDY_INSTANCE_UID] = tuple(sorted(uids))[:MAX_VALUES_PER_KEY]
+    return [replace(query, keys=tuple(sorted(keys.items())))]
+
+
 def with_person_tags(query: Query) -> Query:
     """A query whose matches can be compared with a person."""
     return replace(query, returns=query.returns and tuple(sorted({*query.returns, *PERSON_TAGS})))
@@ -298,7 +350,7 @@ def _has_same_values(one: StudyPatient, other: StudyPatient) -> bool:
 
 
 def _is_stranger(
-    patient: StudyPatient, meant: Sequence[Person], *, is_members: bool = False
+    patient: StudyPatient, meant: Sequence[Person], *, is_foreign: bool = False
 ) -> bool:
     """Whether a patient with these people's ID is none of them; see the module's docstring.
 
@@ -308,7 +360,7 @@ def _is_stranger(
         return False
     for person in [one for one in meant if not is_unidentified(one.patient)] or meant:
         reason = compare(person.patient, patient, Ids.LINKED)
-        if is_members:
+        if is_foreign:
             may_be_same = reason.is_probable and not is_unidentified(patient)
         else:
             may_be_same = not reason.is_other

@@ -6,21 +6,21 @@ the patients whom it fits. And a text with one patient's ID lists nobody else, s
 whose accession number is equal: those are counted and shown like strangers.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import trio
 
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
-from meshpacs.common.structs import Component, asdict, replace
+from meshpacs.common.structs import Component, replace
 from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level, Record, Value
 from meshpacs.node.local_ids.id_search import IdSearch, IdSearches, Listed
-from meshpacs.node.local_ids.local_patients import LocalPatients, whole_ids
+from meshpacs.node.local_ids.local_patients import LocalPatients, as_unsent, for_studies, whole_ids
 from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, PERSON_TAGS, Person, patient_in, record_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.node.readers.patient_naming import PatientNaming
 from meshpacs.query.merge import Match
-from meshpacs.query.query import NO_STUDY, Query, UnsentQuery
+from meshpacs.query.query import NO_STUDY, Query
 from meshpacs.query.typed_names import has_digit
 from meshpacs.query.typed_search import ACCESSION, TypedSearch
 
@@ -127,13 +127,12 @@ class PersonSearches(Component):
         named = (
             await self._patients.name(described) if may_name else self._patients.granted(described)
         )
-        queries = []
+        queries: list[Query] = []
         for query in search.typed.queries:
             if public:
-                queries.append(replace(_by_ids(query, public), named=named))
+                queries += (replace(one, named=named) for one in _by_ids(query, public))
             if secret:
-                own = _by_ids(query, secret)
-                queries.append(own if isinstance(own, UnsentQuery) else UnsentQuery(**asdict(own)))
+                queries += _by_ids(as_unsent(query), secret)
         search.queries += tuple(dict.fromkeys(queries))
         search.has_unsought_priors |= bool(secret)
 
@@ -146,11 +145,12 @@ def _patient_keys(query: Query) -> tuple[tuple[int, Value], ...]:
     return tuple(key for key in query.keys if key[0] in (PATIENT_NAME, BIRTH_DATE))
 
 
-def _by_ids(query: Query, people: Iterable[Person]) -> Query:
-    """A query with these people's IDs in place of the keys that the text has given."""
+def _by_ids(query: Query, people: Sequence[Person]) -> list[Query]:
+    """The queries with these people's IDs in place of the keys that the text has given."""
     numbers = {patient_id.number for person in people for patient_id in person.numbers} - {""}
     keys = {
         tag: value for tag, value in query.keys if tag not in (PATIENT_NAME, BIRTH_DATE, ACCESSION)
     }
     keys[PATIENT_ID] = tuple(sorted(numbers))[:MAX_VALUES_PER_KEY] or NO_STUDY[1]
-    return replace(query, keys=tuple(sorted(keys.items())), named=())
+    query = replace(query, keys=tuple(sorted(keys.items())), named=())
+    return [query, *for_studies(query, (end for person in people for end in person.without_id))]

@@ -184,6 +184,11 @@ class Person(Frozen):
         linked = (PatientId(end.number, end.issuer) for end in self.linked if end.number)
         return tuple(dict.fromkeys((patient_id_in(self.study.record), *linked)))
 
+    @property
+    def without_id(self) -> tuple[StudyPatient, ...]:
+        """The linked patients without a Patient ID, each of whom stands for one study."""
+        return tuple(end for end in self.linked if isinstance(end, StudyPatient) and not end.number)
+
     def has(self, match: Match) -> bool:
         """Whether a study, series or instance is certainly of this person."""
         return self.relation(match) is Relation.SAME

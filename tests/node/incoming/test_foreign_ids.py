@@ -12,6 +12,7 @@ import pytest
 import structlog.testing
 import trio
 
+from meshpacs.dicom.scp.worklist_entries import Entry, save_entry
 from meshpacs.node.core.home import Home
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.incoming import tar_import
@@ -20,6 +21,7 @@ from meshpacs.node.incoming.foreign_ids import IdUse
 from meshpacs.web.admin_api import admin_app
 from meshpacs.web.server import serve_http
 from tests.cli.served_node import run
+from tests.dicom.scp.dates import today
 from tests.mesh.fetching.fetch_nodes import instance
 from tests.node.stored_files import store
 from tests.node.whole_nodes import local_mesh
@@ -138,3 +140,16 @@ async def test_the_copy_of_a_members_patient_does_not_take_an_id(tmp_path):
         await west.fetch("1.1")
         summary = await west.take_in(tmp_path / "cd", {"1": image("1.2", **OLGA)})
     assert (summary.stored, summary.foreign_studies) == (1, ())
+
+
+@pytest.mark.parametrize("way", ["node", "service"])
+async def test_an_import_names_a_stranger_with_a_scheduled_id(west, tmp_path, monkeypatch, way):
+    await store(west, "CT1", image("1.9", StudyDate=today(), **KARL))
+    for number, name in (("5", "Neu^Nora"), ("6", "Neu^Nora"), ("7", OLGA["PatientName"])):
+        save_entry(west.home, Entry(name, number, "19850505", modality="CT", description="Hip"), "")
+    unknown = OLGA | {"PatientName": "Unknown^Male", "PatientBirthDate": ""}
+    files = [image("1.2", number, PatientID="5", **OLGA) for number in (1, 2)]
+    files += image("1.3", PatientID="6", **unknown), image("1.4", PatientID="7", **OLGA)
+    async with importing(west, way, monkeypatch) as command:
+        result = await command(written(tmp_path / "cd", *files))
+    assert sorted(re.findall(r"([\d.]+): Patient ID \d, from Süd", result.stdout)) == ["1.2", "1.3"]

@@ -158,10 +158,12 @@ HISTORIES = [
     ("exam unknown, sued unknown", "sued unknown", SENT),
     ("exam unknown, sued karl", "sued karl", SENT),
     ("exam anna, sued twin", "sued twin", SENT),
+    ("others, exam anna, cd unknown", "cd unknown", SENT),
     # An order decides, and staff are asked.
     ("exam alias, order karl", "exam alias", ASKED),
     ("others, exam anna, order karl", "exam anna", ASKED),
     ("cd karl store, order anna", "cd karl store", ASKED),
+    ("others, cd unknown, order karl", "cd unknown", ASKED),
     ("migrate karl, others, exam anna, order karl", "exam anna", SENT_AND_ASKED),
     # Our patient stays in. If the ID means two people, neither is sent as the other.
     ("migrate karl, others, exam anna", "", REFUSED),
@@ -175,6 +177,9 @@ HISTORIES = [
     ("others, exam anna, cd anna store", "", SENT),
     ("others, cd anna", "", SENT),
     ("exam unknown, order karl", "", SENT),
+    ("others, exam unknown, order karl", "", SENT),
+    ("migrate unknown, others, order karl", "", SENT),
+    ("others, cd unknown", "", SENT),
     ("exam anna, sued anna", "", SENT),
     ("exam anna, sued married", "", SENT),
     ("exam anna, sued misdated", "", SENT),
@@ -271,6 +276,7 @@ async def test_once_the_ordered_patient_is_examined_staff_are_asked_only_once(hi
     staff = await browser(history.nord.service, history.folder)
     assert await failing_ways(history, staff) == {"page"}
     assert await listed(staff) == (["Two names under one Patient ID"], 1)
+    assert (await staff.get("/todo")).body.count(b"Workstations do not find this study") == 1
     await dismiss_only_item(staff)
     assert await listed(staff) == ([], 0)
     assert await failing_ways(history, staff) == set()

@@ -7,6 +7,7 @@ import pytest
 from pydicom.filereader import read_dataset
 
 from meshpacs.common.patient_id import PatientId
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import PATIENT_NAME, Level, first_text, tag_of
 from meshpacs.dataset.uids import (
     EXPLICIT_LITTLE,
@@ -167,6 +168,39 @@ async def test_of_two_local_ids_only_the_survivor_of_a_merge_is_used(clinics):
         former, survivor, "dora", same=True, is_merge=True
     )
     assert await clinics.ids_in_prior() == {"9"}
+
+
+async def test_a_merged_id_means_the_survivor_with_her_priors_and_no_stranger(clinics):
+    node = clinics.nord.service
+    await send(clinics.sued, image("1.5", PatientID="12", PatientName="Sonne^Sol", **BORN_1940))
+    eva = (await node.patients.person_of(OWN)).patient
+    former = replace(eva, number="12", patient_name="Notfall^Zwei")
+    await node.match_decisions.keep_decision(former, eva, "dora", same=True, is_merge=True)
+    rows = await clinics.find("PatientID=12", root=STUDY_ROOT_FIND)
+    assert {first_text(row, tag_of("StudyInstanceUID")) for row in rows} == {OWN, PRIOR}
+    found = await clinics.get("PatientID=12", level=Level.PATIENT)
+    assert {(e.StudyInstanceUID, e.PatientID) for e in found} == {(OWN, "7"), (PRIOR, "7")}
+
+
+@pytest.mark.parametrize("is_restricted", [False, True])
+@pytest.mark.parametrize("owner", ["nord", "sued"])
+async def test_a_confirmed_prior_without_an_id_is_found_and_sent(clinics, owner, is_restricted):
+    await clinics.decide(same=None)
+    for uid in ("1.5", "1.6"):
+        await send(getattr(clinics, owner), image(uid, PatientID=""))
+    await clinics.nord.service.match_decisions.decide(OWN, "1.5", "dora", same=True)
+    if is_restricted:
+        await clinics.nord.service.restrictions.restrict("7")
+    hers = [OWN] if is_restricted and owner == "sued" else [OWN, "1.5"]
+    for level in (Level.STUDY, Level.IMAGE):
+        rows = await clinics.find("PatientID=7", "StudyInstanceUID", level=level)
+        assert sorted(first_text(row, tag_of("StudyInstanceUID")) for row in rows) == hers
+    assert len(await clinics.find("PatientID=7", f"StudyInstanceUID={OWN}")) == 1
+    found = await clinics.get("PatientID=7", level=Level.PATIENT)
+    assert sorted((e.StudyInstanceUID, e.PatientID) for e in found) == [(u, "7") for u in hers]
+    for returned in found:
+        await clinics.store(returned)
+    assert clinics.nord.context.archive.versions.conflicts() == ()
 
 
 async def test_all_studies_get_the_id_of_the_newest_order_unless_it_means_two_people(clinics):

@@ -75,3 +75,10 @@ async def test_no_other_clinic_is_asked_by_the_ids_of_a_restricted_patient(page)
     await page.nord.service.restrictions.restrict("4711")
     assert await page.search(ANNA["PatientName"]) == {"1.1"}
     assert await page.search("dorn") == HERS
+
+
+async def test_her_name_and_id_list_a_confirmed_study_without_an_id(page):
+    await receive(page.nord, file("1.6", "", MAIDEN), file("1.7", "", MAIDEN))
+    await page.nord.service.match_decisions.decide("1.1", "1.6", "dora", same=True)
+    for text in ("4711", ANNA["PatientName"]):
+        assert await page.search(text) == HERS | {"1.6"}, text

@@ -362,3 +362,23 @@ async def test_an_upload_or_import_of_erased_images_says_that_nobody_sees_them(
     assert await withheld_by_import() == (CD,)
     if series:
         assert (await _upload(browser, other))["result"] == "unchanged"
+
+
+async def test_a_person_with_linked_ids_is_offered_once(browser):
+    await _known(browser, "20", "1.20", **EVA)
+    await _known(browser, "21", "1.21", **EVA)
+    answered = await _answer(browser, _cd(**EVA), same="20^^^NORD")
+    await _upload(browser, _cd(**EVA), answered["answer"])
+    asked = await _upload(browser, _cd("1.2.826.0.1.10", PatientID="2", **EVA))
+    offered = re.findall(r'name="same" value="(\d[^"]*)"', asked["ask"])
+    assert sorted(offered) == ["20^^^NORD", "21^^^NORD"]
+
+
+@pytest.mark.parametrize("born", [EVA["PatientBirthDate"], ""])
+async def test_her_id_finds_an_upload_without_an_id_that_was_given_to_her(browser, born):
+    await _known(browser, "20", "1.20", **EVA)
+    file = _cd(**EVA | {"PatientID": "", "PatientBirthDate": born})
+    answered = await _answer(browser, file, "&choose", same="20^^^NORD")
+    await _upload(browser, file, answered["answer"])
+    address = (await browser.post("/studies", {"text": "20"})).headers["location"]
+    assert f'id="open-{CD}"' in (await browser.get(address)).body.decode()
