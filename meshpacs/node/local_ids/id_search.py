@@ -194,13 +194,13 @@ class IdSearches(Component):
             further |= found
             ids = {new for _, new in found}
             named = query.named
-            for number in whole_ids(query):
+            for typed, number in _meant_ids(query, found):
                 if priors := await self._labels.prior_ids(number, {}):
                     people = await self._local_patients.with_id(number)
-                    linked = [prior_id for prior_id in priors.ids if prior_id.number != number]
+                    linked = [one for one in priors.ids if one.number not in (typed, number)]
                     shown = *linked, *(patient.patient_id for patient in priors.without_id)
                     confirmed |= dict.fromkeys(shown, people)
-                    further |= {(number, prior_id) for prior_id in shown}
+                    further |= {(typed, prior_id) for prior_id in shown}
                     queries += priors.by_uid(query)
                     if not priors.is_secret or isinstance(query, UnsentQuery):
                         ids.update(linked)
@@ -245,6 +245,12 @@ class IdSearches(Component):
                 later |= changed
             found |= {(number, new_id) for new_id in later}
         return found
+
+
+def _meant_ids(query: Query, replaced: Iterable[tuple[str, PatientId]]) -> list[tuple[str, str]]:
+    """Each Patient ID of a query with itself, and with each ID that has replaced it."""
+    later = sorted((former, new.number) for former, new in replaced)
+    return [*((number, number) for number in whole_ids(query)), *later]
 
 
 def _matches(query: Query, record: Record) -> bool:

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from meshpacs.common.structs import replace
 from meshpacs.node.local_ids import person_search
 from tests.node.local_ids.test_local_patients import two_clinics
 from tests.node.readers.practices import receive
@@ -82,3 +83,11 @@ async def test_her_name_and_id_list_a_confirmed_study_without_an_id(page):
     await page.nord.service.match_decisions.decide("1.1", "1.6", "dora", same=True)
     for text in ("4711", ANNA["PatientName"]):
         assert await page.search(text) == HERS | {"1.6"}, text
+
+
+async def test_a_merged_id_lists_the_survivors_confirmed_studies(page):
+    anna = (await page.nord.service.patients.person_of("1.1")).patient
+    await page.nord.service.match_decisions.keep_decision(
+        replace(anna, number="12"), anna, "dora", same=True, is_merge=True
+    )
+    assert await page.search("12") == HERS
