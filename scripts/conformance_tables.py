@@ -70,8 +70,8 @@ STATUSES = (
      "a clinic has not answered")),
     (f"{FIND}, {RETRIEVE}", s.CANCELLED, "cancelled"),
     (RETRIEVE, s.SUCCESS,
-     ("all sent; with zero counts: all members answered and none has it. `INCOMPLETE 2/3`: a "
-      "clinic that might have more has not answered; with `--incomplete-fails` that is B000")),
+     ("all that was found is sent; with zero counts: nothing was found. There is never an Error "
+      "Comment, even [while a clinic is absent](#while-a-clinic-is-absent)")),
     (RETRIEVE, s.CANNOT_COUNT_MATCHES, "the mesh could not be queried"),
     (RETRIEVE, s.CANNOT_PERFORM_SUB_OPERATIONS,
      ("none sent, or only the local instances: the study is lost, nothing was found while members "
@@ -81,7 +81,8 @@ STATUSES = (
      ("some sub-operations failed or had warnings; or, as the Error Comment says, `LOST STUDIES "
       "MAY MATCH` the patient, own images have another issuer, a silent clinic is known to have "
       "other instances, an absent one may have more of the patient's studies, some were sent "
-      "again in a newer version, or the study was corrected meanwhile")),
+      "again in a newer version, or the study was corrected meanwhile; with `--incomplete-fails`, "
+      "a clinic has not answered or may withhold studies")),
     (RETRIEVE, s.PENDING, "sub-operations go on"),
     ("C-MOVE", s.MOVE_DESTINATION_UNKNOWN,
      ("the destination is unknown, has no port, or is listed or shared more than once. The "

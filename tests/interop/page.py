@@ -80,12 +80,30 @@ INCOMPLETE = """\
 
 If a clinic does not answer a C-FIND, the node returns the matches of the others with status 0000
 and the Error Comment `INCOMPLETE 1/2` (1 of 2 clinics answered). Programs that do not show the
-comment show an incomplete list as if it were complete. A search for a patient that finds nothing
-[fails](conformance.md#while-a-clinic-is-absent). To get that failure (C001) for every incomplete
+comment show an incomplete list as if it were complete. To get a failure (C001) for every incomplete
 list, add the AE with `meshpacs dicom ae add … --incomplete-fails`.
 
 | program | shows the comment in |
 |---|---|
+"""
+
+FAILURES = """\
+A search for a patient that finds nothing [may fail](conformance.md#while-a-clinic-is-absent) with
+C001, and a retrieval by patient may end with B000. Programs treat that as follows. Only Orthanc was
+run; the other rows come from the programs' source code.
+
+| program | status | result |
+|---|---|---|
+| Orthanc 1.12.7 | C001 | HTTP 500, "Error in the network protocol", without the comment |
+| | B000 of a C-MOVE | HTTP 500, although all images have arrived |
+| | B000 of a C-GET | it waits for its `DicomScuTimeout`, and then reports success |
+| Horos | C001 | a modal alert with the comment; a notification for background searches |
+| Weasis | C001 | a warning without the comment; its search for priors takes it for "none" |
+| | B000 | the series is marked as failed |
+| 3D Slicer (CTK) | C001 | nothing is shown |
+| dcm4che `findscu` | C001 | nothing is shown |
+
+If Orthanc retrieves by patient, add it with `--incomplete-succeeds`.
 """
 
 CHECK = """\
@@ -132,7 +150,7 @@ def page(found: Results) -> str:
         f"{'nowhere' if found[kind.name]['incomplete shown'] == 'nothing' else kind.shows} |\n"
         for kind in PEERS
     ]
-    parts += [SETTINGS, INCOMPLETE + "".join(rows), CHECK]
+    parts += [SETTINGS, INCOMPLETE + "".join(rows), FAILURES, CHECK]
     return "\n".join(parts)
 
 

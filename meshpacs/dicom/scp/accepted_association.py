@@ -31,7 +31,7 @@ from meshpacs.dicom.tls_key_store import TlsCredentials
 from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import RequestNotAccepted
-from meshpacs.query.query import CompletenessReport
+from meshpacs.query.query import CompletenessReport, Query
 
 
 class Operation(Mutable):
@@ -152,12 +152,12 @@ class AcceptedAssociation(Mutable):
         entries = self.ae_registry.entries_for(self.calling_title, self.host)
         return any(entry.incomplete_fails for entry in entries)
 
-    async def gap_comment(self, report: CompletenessReport | None) -> str:
+    async def gap_comment(self, report: CompletenessReport | None, asked: Query) -> str:
         """The Error Comment with the absent clinics that may have a patient's studies, if any."""
         entries = self.ae_registry.entries_for(self.calling_title, self.host)
         if report is None or any(entry.incomplete_succeeds for entry in entries):
             return ""
-        if not (absent := await self.node_service.gaps.absent(report)):
+        if not (absent := await self.node_service.gaps.absent(report, asked)):
             return ""
         names = self.node_service.names()
         shown = sorted(ascii_name(names.get(node, "")) or node.hex()[:8] for node in absent)

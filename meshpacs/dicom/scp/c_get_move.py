@@ -195,10 +195,9 @@ class _Retrieval(Generic[R]):
         if tally.doubt and not tally.failures:
             return statuses.SUB_OPERATIONS_WARNING, tally.doubt
         if not tally.failures:
-            warns = tally.warning or (tally.incomplete and self._association.incomplete_fails)
-            return (
-                statuses.SUB_OPERATIONS_WARNING if warns else statuses.SUCCESS
-            ), tally.incomplete
+            if tally.warning or (tally.incomplete and self._association.incomplete_fails):
+                return statuses.SUB_OPERATIONS_WARNING, tally.incomplete
+            return statuses.SUCCESS, ""  # Weasis takes any Error Comment for a failure
         comment = omission_comment(tally)
         if tally.completed or tally.warning:
             return statuses.SUB_OPERATIONS_WARNING, comment

@@ -198,7 +198,8 @@ async def _studies_of_patient(
         if not found:
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OTHER_ISSUER)
         doubt = OTHER_ISSUER
-    gap = await association.gap_comment(answer.result.report)
+    keys = (PATIENT_ID, (patient_id,)), (ISSUER_OF_PATIENT_ID, (issuer,))
+    gap = await association.gap_comment(answer.result.report, Query(Level.PATIENT, keys))
     if not found:
         await _check_none_left_out(association, with_strangers)
         _check_none_exist(answer, gap)

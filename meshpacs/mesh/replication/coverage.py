@@ -49,6 +49,11 @@ class Coverage(Frozen):
         return not (self.unreached or self.awaits_return)
 
     @property
+    def is_statement_covered(self) -> bool:
+        """Whether nothing can be missing but studies that were received after the statement."""
+        return replace(self, since_s=0).is_covered
+
+    @property
     def awaits_return(self) -> bool:
         """Whether there is a gap that only the member's own return is sure to end."""
         return bool(self.doubtful or self.since_s or self.unconfirmed or self.keeps_for_former)
@@ -71,6 +76,11 @@ def is_stop_believed(stated: HolderSets, member: Attendance, now_s: int) -> bool
     first = max(stated.made_s // HOUR_S + 1, member.away_until_hour)
     expected_hour = next(filter(member.is_usual, range(first, first + WEEK)), first)
     return now_s < max(expected_hour * HOUR_S, stated.made_s + HOUR_S)
+
+
+def is_likely_closed(stated: HolderSets, member: Attendance, now_s: int) -> bool:
+    """Whether an absent member has stopped cleanly, and is not so late that it counts as gone."""
+    return stated.stopped and stated.made_s <= now_s + HOUR_S and not member.gone
 
 
 def has_searched(answer: MemberAnswer) -> bool:

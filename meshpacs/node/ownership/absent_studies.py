@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Collection, Sequence
 
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.common.structs import Component, Frozen
-from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, stripped_text
+from meshpacs.dataset.attributes import PATIENT_ID, STUDY_INSTANCE_UID, Level, stripped_text
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.search.finder import ask_everyone
@@ -66,6 +66,16 @@ class AbsentStudies(Component):
         recorded = self._context.archive.absent.study_uids
         uids = await self._context.executor.read(lambda: self._signed().difference(recorded()))
         return await self.uids(uids) if uids else []
+
+    async def may_have_id(self, numbers: tuple[str, ...]) -> bool:
+        """Whether an absent study has one of these Patient IDs, or the records cannot tell yet."""
+        archive = self._context.archive
+        query = Query(Level.STUDY, ((PATIENT_ID, numbers),))
+
+        def read() -> bool:
+            return bool(archive.absent.matching(query)) or archive.manifests.may_be_lost()
+
+        return await self._context.executor.read(read) or bool(await self.unrecorded())
 
     def _signed(self) -> set[str]:
         """The absent studies with a manifest of this clinic, even erased ones."""

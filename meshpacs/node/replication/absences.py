@@ -119,6 +119,8 @@ class Absences(Component):
                 absence = absences[node]
                 if absence and absence.covered:
                     absences[node] = self._without_issuer(node)
+                elif absence:
+                    absences[node] = replace(absence, only_late=False)
             members = (
                 replace(member, absence=absences[member.node])
                 if member.node in absences
@@ -156,7 +158,8 @@ class Absences(Component):
             for node, coverage in coverages.items():
                 coverages[node] = replace(coverage, since_s=max(1, stated[node].made_s))
         for node, coverage in coverages.items():
-            if coverage.is_covered and hooks.lacks_confined and await hooks.lacks_confined(node):
+            is_confirmed = stated[node].stopped and coverage.is_statement_covered
+            if is_confirmed and hooks.lacks_confined and await hooks.lacks_confined(node):
                 coverages[node] = coverage.with_uncopied_study()
         return coverages
 
@@ -274,6 +277,7 @@ class Absences(Component):
             percent=None if coverage.doubtful else percent,
             received_since_us=since_us,
             until_us=until_s * SECOND,
+            only_late=coverage.is_statement_covered and self._attendances.is_likely_closed(node),
         )
 
     def _covered(self, member: Member, coverage: Coverage, stated: HolderSets) -> str:

@@ -3,9 +3,14 @@
 DIMSE has no warning for a C-FIND, and few workstations show the comment of a success. So "nothing
 found" must fail while the patient's priors may be out of reach. If a clinic stays away, an
 administrator acknowledges its gap, until that clinic answers again.
+
+Some workstations show each failure as a modal alert, so a request fails only where the absent
+clinic is likely to add to it. One that is `only_late` is most likely closed for a holiday. It may
+also be running and cut off, so its search is still not `covered`, and keeps its comment. For a
+request by this clinic's own Patient ID, see `local_ids/local_histories.py`.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 import trio
 
@@ -28,7 +33,9 @@ ROLL_CALL_US = 10 * SECOND
 class Gaps(Component):
     _context: NodeContext
     _finder: Finder
-    _is_stop_believed: Callable[[NodeId], bool]
+    _is_likely_closed: Callable[[NodeId], bool]
+    _may_add: Callable[[Query, Sequence[NodeId]], Awaitable[list[NodeId]]]
+    """`LocalHistories.may_add`."""
 
     def __post_init__(self) -> None:
         self._acknowledged = JsonFile(self._context.home.acknowledged_gaps, dict[str, int])
@@ -36,7 +43,7 @@ class Gaps(Component):
         self._writing = trio.Lock()
         self._last: list[NodeId] = []
 
-    async def absent(self, report: CompletenessReport | None) -> list[NodeId]:
+    async def absent(self, report: CompletenessReport | None, asked: Query) -> list[NodeId]:
         """The members that may have further matches, and whose gap nobody has acknowledged.
 
         A separate practice does not count if it would have withheld its matches anyway.
@@ -54,14 +61,16 @@ class Gaps(Component):
             for node in self._missing(report)
             if node.hex() not in acknowledged and node not in report.withholding
         ]
-        return self._last
+        if not self._last or any(member.lost for member in report.members):
+            return self._last  # any holder may have the lost instances
+        return await self._may_add(asked, self._last)
 
     async def acknowledge(self) -> list[str]:
         """Accept the present gaps, and return the names of the members that are new among them."""
         async with self._finder.find(ROLL_CALL, None, budget_us=ROLL_CALL_US) as finding:
             report = (await finding.result()).report
         assert report is not None, "the mesh was asked"
-        await self.absent(report)
+        await self.absent(report, ROLL_CALL)
         known = self._acknowledged.now
         new = [node for node in self._missing(report) if node.hex() not in known]
         if new:
@@ -101,6 +110,7 @@ class Gaps(Component):
             if member.is_missing
             and member.node != self._context.node
             and not (member.absence and member.absence.only_restricted)
+            and not (member.absence and member.absence.only_late)
             and not self._may_be_late(member, report)
         ]
 
@@ -108,7 +118,7 @@ class Gaps(Component):
         """Whether a member is only busy, or the search has ended before its gap was certain."""
         if member.status is Status.UNREACHABLE and report.cancelled:
             is_off = self._context.connections.unreachable_since(member.node) is not None
-            return not is_off or self._is_stop_believed(member.node)
+            return not is_off or self._is_likely_closed(member.node)
         return member.status is Status.BUSY
 
     async def _write(self, acknowledged: dict[str, int]) -> None:

@@ -67,7 +67,7 @@ async def test_another_patients_part_of_a_local_study_is_not_sent_under_this_id(
         assert len(north.context.archive.study_entries(STUDY)) == 1
 
 
-async def test_a_missing_member_is_a_comment_or_on_request_a_warning(tmp_path):
+async def test_a_missing_member_leaves_a_plain_success_or_on_request_a_warning(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         north = await mesh.founder()
         south = await mesh.member("South", north)
@@ -76,10 +76,10 @@ async def test_a_missing_member_is_a_comment_or_on_request_a_warning(tmp_path):
         await south.stop()
         strict = FakeAeRegistry()
         strict.entries_for = lambda title, host: (RemoteAe(title, host, incomplete_fails=True),)
-        for registry, status in ((FakeAeRegistry(), 0), (strict, 0xB000)):
+        for registry, *ending in ((FakeAeRegistry(), 0, ""), (strict, 0xB000, "INCOMPLETE 1/2")):
             async with connected(north.service, ae_registry=registry) as requestor:
                 end = (await get(requestor, [THE_STUDY])).end
-            assert (end.completed, end.status, end.comment) == (1, status, "INCOMPLETE 1/2")
+            assert (end.completed, end.status, end.comment) == (1, *ending)
 
 
 async def test_a_viewer_gets_the_frame_of_a_damaged_file(tmp_path, monkeypatch):

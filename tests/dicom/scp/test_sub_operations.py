@@ -24,7 +24,7 @@ from meshpacs.node.core.clinic_names import duplicate_names
 from meshpacs.node.delivery import DeliveryInterrupted
 from meshpacs.query.delivery import DeliveryOrder, DeliveryResult, SubOperationCounts
 from testbed.nodes import free_ports
-from tests.dicom.running_server import run_dcmtk, run_failing_dcmtk, running_server
+from tests.dicom.running_server import FakeAeRegistry, run_dcmtk, run_failing_dcmtk, running_server
 from tests.dicom.scp.retrieving_client import RetrieveResult, connected, counts
 from tests.dicom.scp.test_c_get_move import (
     INSTANCES,
@@ -102,9 +102,12 @@ async def test_the_clinics_that_the_sending_member_has_missed_are_passed_on() ->
         tally.total = tally.completed = 5
         return DeliveryResult(0, "INCOMPLETE 2/3")
 
-    async with connected(node_where_sued_shares(work), pairs=MOVE_PAIRS) as requestor:
+    strict = FakeAeRegistry()
+    strict.entries_for = lambda title, host: (RemoteAe(title, host, incomplete_fails=True),)
+    node = node_where_sued_shares(work)
+    async with connected(node, pairs=MOVE_PAIRS, ae_registry=strict) as requestor:
         result = await move(requestor, "FAR")
-    assert (result.end.status, result.end.comment) == (0, "INCOMPLETE 2/3")
+    assert (result.end.status, result.end.comment) == (0xB000, "INCOMPLETE 2/3")
 
 
 async def test_instances_of_a_lost_member_count_as_failed() -> None:

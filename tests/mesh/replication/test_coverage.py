@@ -3,7 +3,7 @@
 import pytest
 
 from meshpacs.common.ids import HOUR_S
-from meshpacs.mesh.replication.coverage import coverage_of, is_stop_believed
+from meshpacs.mesh.replication.coverage import coverage_of, is_likely_closed, is_stop_believed
 from meshpacs.mesh.replication.holder_sets import PREFIX_BYTES, HolderSets, Partner
 from meshpacs.mesh.replication.presence import ALWAYS, WEEK, Attendance
 from meshpacs.query.query import MemberAnswer, Status
@@ -36,6 +36,15 @@ def test_a_stop_is_believed_until_the_next_expected_hour_and_for_an_hour(
     assert is_stop_believed(stated, member, at(stop))
     assert is_stop_believed(stated, member, at(end) - 1)
     assert not any(is_stop_believed(stated, member, at(end + later)) for later in range(WEEK))
+
+
+@pytest.mark.parametrize(
+    ("made", "stopped", "missed_hours", "expected"),
+    [(0, True, 35, True), (0, True, 36, False), (0, False, 0, False), (2 * WEEK, True, 0, False)],
+)
+def test_a_stopped_member_is_likely_closed_until_it_is_gone(made, stopped, missed_hours, expected):
+    stated = HolderSets(at(made), stopped, 0, (), ())
+    assert is_likely_closed(stated, Attendance(absent_hours=missed_hours), at(WEEK)) == expected
 
 
 def test_a_stop_in_the_future_is_not_believed():

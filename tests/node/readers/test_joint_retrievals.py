@@ -17,6 +17,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.dataset.uids import PATIENT_ROOT_GET, PATIENT_ROOT_MOVE
 from meshpacs.dicom.scp import retrieved_studies
+from meshpacs.dicom.scp.accepted_association import AcceptedAssociation
 from meshpacs.dicom.scp.retrieved_studies import OTHER_ISSUER, limit_to_patient
 from meshpacs.dicom.scp.sub_operations import CORRECTED, OF_OTHERS, RetrievalFailed
 from meshpacs.node.outgoing.instance_stream import InstanceStream
@@ -293,7 +294,10 @@ async def test_a_study_with_an_outside_issuer_causes_a_warning_until_it_is_linke
     assert len(await retrieved(three.west, "Muster-7", "")) == 2
 
 
-async def test_a_retrieval_says_that_a_separate_practice_may_withhold_studies(three, hides):
+async def test_a_retrieval_says_on_request_that_a_separate_practice_may_withhold_studies(
+    three, hides, monkeypatch
+):
+    monkeypatch.setattr(AcceptedAssociation, "incomplete_fails", True)
     await three.change(three.nord, browse=())
     end = (await retrieve(three.sued, "Muster-7", "WEST")).end
     if hides:  # West gets no Patient ID either, although it lets Sued browse

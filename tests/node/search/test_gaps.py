@@ -1,5 +1,7 @@
 """While a clinic's studies are out of reach, "nothing found" is no success for a patient."""
 
+from functools import partial
+
 import pytest
 
 from meshpacs.common.structs import replace
@@ -13,7 +15,7 @@ from tests.dicom.running_server import CT, PLAIN, FakeAeRegistry, running_server
 from tests.dicom.scp.retrieving_client import connected, get
 from tests.dicom.scp.test_c_find import find
 from tests.mesh.fetching.fetch_nodes import instance
-from tests.node.whole_nodes import local_mesh, study
+from tests.node.whole_nodes import ALL_STUDIES, local_mesh, study
 from tests.web.page.sample_patients import ANNA, file
 
 NOBODY = {PATIENT_NAME: ("Quastel*",)}
@@ -61,8 +63,9 @@ async def test_only_an_empty_search_for_a_patient_fails(clinics):
     assert await ending(north, NOBODY, incomplete_succeeds=True) == SUCCESS
 
 
-async def test_a_retrieval_by_patient_ends_with_a_warning(clinics):
+async def test_a_retrieval_by_patient_ends_with_a_warning_if_the_clinic_may_add_to_it(clinics):
     north, _ = clinics
+    north.context.config.config = replace(north.context.config.config, priors_matching=True)
     (match,) = (await north.find(local_only=True)).matches
     async with connected(
         north.service, pairs=[(PATIENT_ROOT_GET, PLAIN), (CT, PLAIN)], issuer="NORD"
@@ -84,7 +87,7 @@ async def test_an_empty_retrieval_by_patient_is_true_or_no_success(clinics, tmp_
 
     assert await retrieve("S1") == (0xA702, FAILURE[1])
     await north.service.gaps.acknowledge()
-    assert await retrieve("S1") == SUCCESS
+    assert await retrieve("S1") == (0, "")
     await south.start()
     await south.take_in(tmp_path / "more", {"2": file("1.2", "S1", ANNA)})
     await south.find()
@@ -113,19 +116,19 @@ async def test_a_covered_late_or_withholding_member_is_no_gap(clinics, monkeypat
     north, south = clinics
     report = (await north.find()).report
     (absent,) = (member for member in report.members if member.is_missing)
-    gaps = north.service.gaps
+    failing = partial(north.service.gaps.absent, asked=ALL_STUDIES)
 
     def with_member(**changes):
         return replace(report, members=(replace(absent, **changes),))
 
-    assert await gaps.absent(report) == [absent.node]
-    assert await gaps.absent(with_member(status=Status.FAILED)) == [absent.node]
-    assert await gaps.absent(with_member(absence=Absence("", covered=True))) == []
-    assert await gaps.absent(with_member(absence=Absence("", only_restricted=True))) == []
-    assert await gaps.absent(with_member(status=Status.BUSY)) == []
+    assert await failing(report) == [absent.node]
+    assert await failing(with_member(status=Status.FAILED)) == [absent.node]
+    assert await failing(with_member(absence=Absence("", covered=True))) == []
+    assert await failing(with_member(absence=Absence("", only_restricted=True))) == []
+    assert await failing(with_member(status=Status.BUSY)) == []
     for is_named, expected in (False, []), (True, [absent.node]):
         limits = ReaderLimits((absent.node,), (), is_named)
-        assert await gaps.absent(replace(report, limits=limits)) == expected
+        assert await failing(replace(report, limits=limits)) == expected
     await south.start()
     await south.find()
-    assert await gaps.absent(replace(report, cancelled=True)) == []
+    assert await failing(replace(report, cancelled=True)) == []
