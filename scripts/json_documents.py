@@ -268,6 +268,7 @@ STUDIES = {
     "attach": Keys(attached=Keys("name", AttachedView), refused=Keys("name what mend")),
     "report show": Keys(
         "unheard",
+        warnings="By the `uid` of each report, the sentences to show with it.",
         has_late_images="Whether images have arrived after the reports.",
         has_replaced_images="Whether key images were replaced after the reports.",
         reports=Keys(ReportView),

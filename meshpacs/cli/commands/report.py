@@ -31,8 +31,6 @@ def _heading(view: Json) -> str:
         author = view["program"]
     by = filter(None, (author, view["clinic"], view["signed_us"] and clock(view["signed_us"])))
     line = f"{' · '.join(words[kind] for kind in kinds)}: {', '.join(by)}."
-    if view["is_replaced"]:
-        line += " " + words["is_withdrawn" if view["is_withdrawn"] else "replaced"]
     if view["waits_for"]:
         line += " " + words[view["refusal"] or "waits"].format(clinic=view["waits_for"])
     return line
@@ -46,15 +44,12 @@ def show(study_uid: str, home: Home) -> Output:
     yield Answer(document)
     for entry in document["reports"]:
         yield _heading(entry)
+        yield from document["warnings"][entry["uid"]]
         text = "A PDF document. Open it on the web page." if entry["is_pdf"] else entry["text"]
         yield from (f"    {line}" for line in text.splitlines())
-    if document.get("has_replaced_images"):
-        yield labels("reports")["replaced_images"]
-    if document.get("has_late_images"):
-        yield labels("reports")["has_late_images"]
-    if clinics := ", ".join(document.get("unheard", ())):
-        warning = "unheard" if document["reports"] else "none_unheard"
-        yield labels("reports")[warning].format(clinics=clinics)
+    clinics = ", ".join(document["unheard"])
+    if clinics and all(entry["is_program_result"] for entry in document["reports"]):
+        yield labels("reports")["none_unheard"].format(clinics=clinics)
     elif not document["reports"]:
         yield "No clinic that answers has a report of this study."
 

@@ -65,7 +65,7 @@ class Exports(Component):
         selected = [
             replace(
                 await self._context.executor.read(_readable, study),
-                unheard=await self._reports.absent_owners.ask(study.study.uid),
+                unheard=await self._reports.update_copy(study.study.uid),
             )
             for study in selected
         ]

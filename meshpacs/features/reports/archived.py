@@ -106,11 +106,6 @@ def following(report: ReportView, earlier: Iterable[ReportView]) -> ReportView:
     return replace(report, predecessor=final[-1] if final else "", is_addendum=bool(final))
 
 
-def report_in(study: OpenStudy, uid: str) -> ReportView | None:
-    """An instance in this archive as a report, if it has a report's title. For worker threads."""
-    return next((report for report in reports_in(study) if report.uid == uid), None)
-
-
 def reports_in(study: OpenStudy) -> list[ReportView]:
     """A study's reports in this archive, the oldest first. For worker threads."""
     return _reports_among(

@@ -1,17 +1,40 @@
-"""The reports that a link or an export includes, which may have only some series of a study."""
+"""The reports that a reader gets, with the warnings that belong to each.
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+Whatever shows a report gets it from `Reports.whole`, and shows it with its `warnings`. A link or an
+export instead describes the files that it includes, which may be only some series of a study. It
+uses `included_reports`, and its warnings say if a later report is left out.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
 from meshpacs.common.instances import InstanceEntry
+from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Frozen, field
 from meshpacs.features.reports.archived import reports_in
-from meshpacs.features.reports.views import ReportView
+from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.query.reported_images import NO_IMAGES, has_lost_images, late_images, without_captures
+
+_LOST_IMAGES = phrase(
+    "Some images that this text covers were moved or erased since, or are not available. "
+    "Check whether it still applies."
+)
+_REPLACED_IMAGES = phrase(
+    "Some key images were replaced after this text was signed. Check whether it still applies."
+)
+_NO_IMAGES = phrase(
+    "No images of this study are available. "
+    "If they were removed as another patient's, this report is not valid."
+)
+_LATE = phrase("Further or replaced images have arrived since. This report does not cover them.")
+_WITHOUT_REPORT = phrase("The text to which this addendum refers is not included here.")
+_CONTINUED = phrase(
+    "The study has a later report or addendum that is not included here. Ask the clinic for it."
+)
 
 
 class IncludedReports(Frozen, kw_only=True):
@@ -30,6 +53,36 @@ class IncludedReports(Frozen, kw_only=True):
     """The UIDs of the reports with a key image of which another version has become active."""
     has_no_images: bool = False
     has_late_images: bool = False
+
+    def warnings(self, report: ReportView) -> list[str]:
+        """The sentences that say what has happened, or may have, since a report was written."""
+        known = {"", *(other.uid for other in self.reports)}
+        last = [other for other in self.reports if not other.is_program_result][-1:]
+        unheard = phrase(
+            "No answer from {clinics}. A later report or addendum may exist there.",
+            clinics=", ".join(self.unheard),
+        )
+        applies = {
+            phrase("Withdrawn by its sender."): report.is_replaced and report.is_withdrawn,
+            phrase("Replaced by a later report."): report.is_replaced and not report.is_withdrawn,
+            _LOST_IMAGES: report.uid in self.with_lost_images and not self.has_no_images,
+            _REPLACED_IMAGES: report.uid in self.with_replaced_images,
+            _WITHOUT_REPORT: report.is_addendum and report.predecessor not in known,
+            _CONTINUED: report.uid in self.continued,
+            unheard: self.unheard and not report.is_program_result,
+            _NO_IMAGES: self.has_no_images and report.status is not ReportStatus.WITHDRAWN,
+            _LATE: self.has_late_images and report in last,
+        }
+        return [warning for warning in applies if applies[warning]]
+
+    def sequels(self, report: ReportView) -> list[ReportView]:
+        """The later addenda of one of the reports, and the versions that replace it."""
+        found = [report]
+        for later in self.reports[self.reports.index(report) + 1 :]:
+            follows = later.is_addendum or any(later.predecessor == one.uid for one in found)
+            if follows and not later.is_program_result:
+                found.append(later)
+        return found[1:]
 
 
 def included_reports(study: OpenStudy, entries: Sequence[InstanceEntry]) -> IncludedReports:
@@ -59,7 +112,12 @@ def included_reports(study: OpenStudy, entries: Sequence[InstanceEntry]) -> Incl
         with_lost_images=with_lost_images(reports, study.entries()),
         has_no_images=all(modality in NO_IMAGES for _, modality in instances),
         has_late_images=bool(late) or study.has_reopening_images(),
-        with_replaced_images=with_replaced_images(reports, study.is_replaced),
+        with_replaced_images=frozenset(
+            report.uid
+            for report in reports
+            for key in report.key_versions
+            if study.is_replaced((key.sop_uid, key.root), origin=key.origin, since=report.uid)
+        ),
     )
 
 
@@ -72,21 +130,6 @@ def with_lost_images(
         report.uid
         for report in reports
         if instances and has_lost_images(instances, report.coverage)
-    )
-
-
-def with_replaced_images(
-    reports: Iterable[ReportView], is_replaced: Callable[..., bool]
-) -> frozenset[str]:
-    """The UIDs of the reports with replaced key images. For worker threads.
-
-    `is_replaced` is `InstanceVersions.is_replaced` for their study.
-    """
-    return frozenset(
-        report.uid
-        for report in reports
-        for version in report.key_versions
-        if is_replaced((version.sop_uid, version.root), origin=version.origin, since=report.uid)
     )
 
 

@@ -28,7 +28,13 @@ from meshpacs.features.reports.documents import (
     report_text,
     unknown_key_image,
 )
-from meshpacs.features.reports.included import IncludedReports, by_uid, included_reports
+from meshpacs.features.reports.included import (
+    IncludedReports,
+    by_uid,
+    included_reports,
+    key_image_uids,
+    with_lost_images,
+)
 from meshpacs.features.reports.marks import KeyViews
 from meshpacs.features.reports.measurements import Measurements
 from meshpacs.features.reports.needs import ReportNeeds
@@ -52,6 +58,7 @@ from meshpacs.json_xml.keywords import text_in
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.audit.audit_log import AuditLog
 from meshpacs.node.audit.messages import SIGNED, Event
+from meshpacs.node.core.hooks import Listeners
 from meshpacs.node.decisions.node_decisions import NodeDecisions
 from meshpacs.node.outgoing.gate import Gate, LocalUser, Withheld
 from meshpacs.node.outgoing.retrievals import Retrievals
@@ -101,6 +108,8 @@ class Reports(Component):
         self._context.events.moved.add(self.measurements.follow_move)
         self.absent_owners = AbsentOwners(self._finder, self._ownership, self._manifests)
         self._signing = trio.Lock()
+        self.signed = Listeners[ReportView]()
+        """A user of this clinic has signed a report. It is durable, but may be undelivered."""
 
     # ------------------------------------------------------------ reading
 
@@ -108,10 +117,34 @@ class Reports(Component):
         """A study's reports in this archive, the oldest first. Nothing is audited."""
         return await self._archived.of_study(study_uid)
 
-    async def included_here(self, study_uid: str) -> IncludedReports:
-        """Like `stored`, with what has become of their images."""
-        study = await self._gate.open(LocalUser(upkeep=True), study_uid, None)
-        return await self._context.executor.read(lambda: included_reports(study, study.entries()))
+    async def whole(self, study_uid: str) -> IncludedReports:
+        """Like `of_study`, with key images and warnings: for whatever shows a report to a user.
+
+        Late and replaced images are known only from this archive. No image is called late while
+        the archive lacks a report, which may cover it.
+        """
+        found = await self.of_study(study_uid)
+        reports = found.reports
+        read = self._context.executor.read
+        here = IncludedReports()
+        images = {}
+        with suppress(Withheld):  # this clinic's undelivered reports are shown all the same
+            study = await self._gate.open(LocalUser(upkeep=True), study_uid, None)
+            here = await read(lambda: included_reports(study, study.entries())) if reports else here
+        if uids := key_image_uids(reports):
+            with suppress(MeshError):  # the report then says that they are not available
+                metadata = await self._retrievals.find_metadata(study_uid, instances=uids)
+                images = by_uid(metadata.documents())
+        entries = await read(self._archived.entries, study_uid) if reports else {}
+        return IncludedReports(
+            reports=reports,
+            images=images,
+            unheard=found.unheard,
+            has_no_images=found.has_no_images,
+            with_lost_images=with_lost_images(reports, entries.values()),
+            with_replaced_images=here.with_replaced_images,
+            has_late_images=here.has_late_images and len(here.reports) >= len(reports),
+        )
 
     async def of_study(self, study_uid: str) -> StudyReports:
         """A study's reports at the clinics that answer, and then the undelivered ones.
@@ -129,14 +162,19 @@ class Reports(Component):
     async def update_copy(self, study_uid: str) -> tuple[str, ...]:
         """Fetch the later reports of another clinic's study, for a reader of this archive alone.
 
-        Returns the names of the clinics that may have reports which are still not here.
+        Returns the names of the clinics that may have reports which are still not here, or that
+        have yet to store one which was signed here.
         """
         if not (others := await self.absent_owners.other_owners(study_uid)):
             return ()
         with suppress(MeshError), without_names():
-            found = await self.of_study(study_uid)
+            try:
+                found = await self.of_study(study_uid)
+            except Withheld:  # this clinic may read only its own part
+                return await self.absent_owners.ask(study_uid)
             if not await self._not_here(study_uid, found.reports):
-                return found.unheard
+                waiting = {report.waits_for for report in found.reports if not report.refusal}
+                return tuple(sorted({*found.unheard, *waiting} - {""}))
         return others
 
     async def _not_here(self, study_uid: str, reports: Sequence[ReportView]) -> frozenset[str]:
@@ -294,6 +332,7 @@ class Reports(Component):
                 await self._patients.check_one_patient(study_uid)
                 await self.store.sign(report, acting_user().name, origin)
         self._audit.note(Event.IMPORTED, study_uid, detail=SIGNED)
+        await self.signed.tell(report)
         return await (self._archived.get(study_uid, uid) if is_ours else self._submitted(report))
 
     @asynccontextmanager

@@ -1,6 +1,5 @@
 """The admin API's routes for reports. Signing needs a user, so `web/` has that route."""
 
-from meshpacs.features.reports.included import IncludedReports
 from meshpacs.features.reports.reports import Reports
 from meshpacs.node.core.routes import Routes
 
@@ -11,15 +10,16 @@ ROUTES = Routes()
 async def _reports(reports: Reports, *, study_uid: str) -> object:
     """`unheard` names the clinics that have not answered, and may have later reports.
     `has_late_images` and `has_replaced_images` say that images have arrived, or that key images
-    were replaced, after the reports. They go by the images in this archive.
+    were replaced, after the reports. They go by the images in this archive. `warnings` has, by
+    each report's UID, the sentences to show with it.
     """
-    found = await reports.of_study(study_uid)
-    included = await reports.included_here(study_uid) if found.reports else IncludedReports()
+    whole = await reports.whole(study_uid)
     return {
-        "reports": found.reports,
-        "unheard": found.unheard,
-        "has_late_images": included.has_late_images,
-        "has_replaced_images": bool(included.with_replaced_images),
+        "reports": whole.reports,
+        "warnings": {report.uid: whole.warnings(report) for report in whole.reports},
+        "unheard": whole.unheard,
+        "has_late_images": whole.has_late_images,
+        "has_replaced_images": bool(whole.with_replaced_images),
     }
 
 

@@ -2,6 +2,7 @@
 
 import secrets
 from contextlib import suppress
+from functools import partial
 
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
@@ -14,7 +15,8 @@ from meshpacs.features.questions.views import QuestionView
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.query.query import Query
 from meshpacs.web.page.forms import choice, read_form
-from meshpacs.web.page.view_base import HEADERS, Effect, Views, done, get, post
+from meshpacs.web.page.view_base import HEADERS, Effect, Views, done, get, post, texts_of
+from meshpacs.web.page.viewer.report_html import report_html
 from meshpacs.web.users import UserRole
 
 
@@ -98,13 +100,17 @@ class QuestionViews(Views):
                 request, "question_state.html", question=question, has_new_answer=has_new_answer
             )
         question = await questions.open(name)
+        studies = await questions.reports(name)
         return self._writer.page(
             request,
             "question.html",
             question=question,
             has_new_answer=False,
             progress=_progress(question),
-            reports={report.uid: report for report in await questions.reports(name)},
+            studies=studies,
+            reports={report.uid: report for whole in studies.values() for report in whole.reports},
+            own_reports=questions.own_reports(studies.values()),
+            report_html=partial(report_html, texts_of(request)),
             fields={},
             longest=MAX_QUESTION_CHARACTERS,
         )

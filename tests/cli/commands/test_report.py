@@ -32,4 +32,5 @@ def test_a_signed_report_survives_kills_and_is_signed_once(tmp_path):
         found = reader.run("report", "show", STUDY)
         assert len(found["unheard"]) == 1
         (shown,) = found["reports"]
+        assert "addendum may exist there" in found["warnings"][shown["uid"]][0]
         assert (shown["text"], shown["signer"]) == (TEXT, SIGNER)

@@ -197,7 +197,8 @@ async def test_a_report_stays_with_the_sender_when_the_answering_node_is_off(thr
     await west.start()
     await reaches(west, "answered")
     await sued.stop()
-    assert [each.text for each in await west.service.questions.reports(question)] == [text]
+    (answered,) = (await west.service.questions.reports(question)).values()
+    assert [each.text for each in answered.reports] == [text]
     assert NEW not in await listed(three.nord, *ANNA)
 
 

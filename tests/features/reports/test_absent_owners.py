@@ -8,9 +8,10 @@ import pytest
 
 from meshpacs.node.outgoing.metadata import MetadataFinder
 from tests.features.export.test_exports import written
-from tests.features.reports.test_report_states import image, listed
+from tests.features.reports.test_report_states import image, instance, listed
 from tests.node.replication.test_absences import stop_cleanly, three_clinics
 from tests.node.whole_nodes import local_mesh
+from tests.web.dicomweb.web_client import web_client
 from tests.web.page.sample_patients import browser
 from tests.web.sharing import clinic as links
 
@@ -57,6 +58,50 @@ async def index_of(node, medium):
 
 async def exported(node):
     return await index_of(node, await node.service.exports.for_patient(["1.1"]))
+
+
+async def rendered(node, report, folder):
+    """A report by WADO-RS, as text and as HTML."""
+    path = f"/studies/1.1/series/{report.series_uid}/instances/{report.uid}/rendered"
+    async with web_client(node.service, folder) as web:
+        return [(await web.get(path, kind)).text for kind in ("text/plain", "text/html")]
+
+
+async def test_a_rendered_report_has_its_later_addenda_and_the_warning(clinics, tmp_path):
+    north, south, west = clinics
+    first = await sign(south, "Benign.")
+    await west.fetch("1.1")
+    addendum = await sign(south, "Malignant.")
+    assert all("Malignant." in text for text in await rendered(north, first, tmp_path / "new"))
+    for text in await rendered(west, first, tmp_path / "a"):
+        assert text.index("follows below") < text.index("Benign.") < text.index("Malignant.")
+        assert LATER not in text
+    assert not any("Warning" in text for text in await rendered(west, addendum, tmp_path / "b"))
+    await south.stop()
+    for text in await rendered(west, first, tmp_path / "c"):
+        assert text.index(LATER) < text.index("Benign.") < text.index("Malignant.")
+
+
+async def test_a_rendered_report_in_a_study_of_two_people_only_mentions_addenda(clinics, tmp_path):
+    north, south, _ = clinics
+    first = await sign(south, "Benign.")
+    await sign(south, "Malignant.")
+    other = {"PatientID": "99", "PatientName": "Fremd^Otto"}
+    stranger = instance("1.1.9.1", study="1.1", series="1.1.9", **other)
+    await south.take_in(tmp_path / "more", {"2": stranger})
+    for text in await rendered(north, first, tmp_path / "web"):
+        assert ("is not included here" in text, "Malignant." in text) == (True, False)
+
+
+async def test_an_export_warns_while_an_addendum_waits_for_its_owner(mesh, tmp_path):
+    north, east, south = await three_clinics(mesh)
+    await south.take_in(mesh.folder / "in", {"1": image(1)})
+    first = await sign(south, "Benign.")
+    await stop_cleanly(south, north, east)
+    assert LATER not in await exported(north)
+    await sign(north, "Malignant.")
+    assert LATER in await exported(north)
+    assert all("Malignant." in text for text in await rendered(north, first, tmp_path / "web"))
 
 
 async def test_a_copy_of_a_silent_owners_report_says_that_later_ones_may_exist(clinics, tmp_path):

@@ -107,7 +107,7 @@ async def test_new_pixels_reopen_the_study_until_staff_go_back_to_the_reported_o
         panels = [(await person.get("/images/1.1/reports")).body for person in (staff, other)]
         study = await nord.service.gate.open(LocalUser(), "1.1", None)
         exported = included_reports(study, study.entries()).with_replaced_images
-        assert (await nord.service.reports.included_here("1.1")).with_replaced_images == exported
+        assert (await nord.service.reports.whole("1.1")).with_replaced_images == exported
         return {report.uid in exported, *(b"key images were replaced" in body for body in panels)}
 
     assert await warns() == {False}

@@ -11,6 +11,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import MAX_REPORT_CHARACTERS
 from meshpacs.common.structs import replace
 from meshpacs.features.reports.documents import read_reports
+from meshpacs.features.reports.included import IncludedReports
 from meshpacs.features.reports.views import DraftView, ReportSource, ReportStatus, ReportView
 from meshpacs.node.outgoing.gate import LocalUser
 from meshpacs.web.dicomweb.wado.reports import report_text as rendered_text
@@ -91,7 +92,9 @@ async def test_an_addendum_says_so_in_its_file_and_in_its_rendering(nord, tmp_pa
     if kind == "signed by 0.4.0":
         del reference.PurposeOfReferenceCodeSequence
     assert read_reports([data.to_json().encode()])[0].is_addendum
-    assert "Addendum\n  Finding: Later." in rendered_text(data.to_json_dict(), None)
+    assert "Addendum\n  Finding: Later." in rendered_text(
+        data.to_json_dict(), None, IncludedReports()
+    )
 
 
 @pytest.mark.parametrize("content", [TEXT, PDF])

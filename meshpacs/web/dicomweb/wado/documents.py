@@ -1,6 +1,7 @@
 """WADO-RS: sends documents in their own media types, and reports as text (PS3.18 8.7.4)."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -8,14 +9,20 @@ import trio
 from starlette.requests import Request
 from starlette.types import ASGIApp
 
-from meshpacs.common.errors import LocalFault
+from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.instances import InstanceEntry
 from meshpacs.common.structs import replace
+from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
 from meshpacs.dataset.uids import ENCAPSULATED_PDF
-from meshpacs.features.reports.archived import report_in
+from meshpacs.features.reports.documents import read_reports
+from meshpacs.features.reports.included import IncludedReports, included_reports
+from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.outgoing.gate import OpenStudy
+from meshpacs.query.order import NEWEST_FIRST
+from meshpacs.query.query import Query
 from meshpacs.web.dicomweb.http.media_types import accepted_media
-from meshpacs.web.dicomweb.http.responses import not_acceptable
+from meshpacs.web.dicomweb.http.responses import not_acceptable, warning_header
+from meshpacs.web.dicomweb.served import Served
 from meshpacs.web.dicomweb.wado.byte_range import memory_value, send_value, stored_value
 from meshpacs.web.dicomweb.wado.instance_lookup import Reply
 from meshpacs.web.dicomweb.wado.reports import report_html, report_text
@@ -73,7 +80,7 @@ async def send_document(
 
 
 async def send_report(
-    request: Request, reply: Reply, study: OpenStudy, entry: InstanceEntry
+    node: Served, request: Request, reply: Reply, study: OpenStudy, entry: InstanceEntry
 ) -> ASGIApp | None:
     """Send a structured report as one of `REPORT_TYPES`."""
     chosen = _choose(request, REPORT_TYPES)
@@ -81,14 +88,42 @@ async def send_report(
         return not_acceptable(f"Accept {' or '.join(REPORT_TYPES)}.", "The instance is a report.")
     media_type, multipart = chosen
     write = report_html if media_type == "text/html" else report_text
+    included = await _included(node, study, entry)
+    view = next((report for report in included.reports if report.uid == entry.sop_uid), None)
     text = await trio.to_thread.run_sync(
-        lambda: write(_attributes(study, entry), report_in(study, entry.sop_uid)).encode()
+        lambda: write(_attributes(study, entry), view, included).encode()
     )
     content_type = f"{media_type}; charset=utf-8"
-    value = memory_value(text)
+    headers = SANDBOX | warning_header(*(included.warnings(view) if view else ()))
     return await send_value(
-        request, reply, content_type, value, multipart=multipart, headers=SANDBOX
+        request, reply, content_type, memory_value(text), multipart=multipart, headers=headers
     )
+
+
+async def _included(node: Served, study: OpenStudy, entry: InstanceEntry) -> IncludedReports:
+    """A study's reports, if an instance is one of them.
+
+    The instance stands alone, with a warning if it has sequels, wherever those may be another
+    patient's or not the reader's: in a study with two people, in a part, and in a collection.
+    """
+
+    def is_report() -> bool:
+        """The instance itself tells, since one that has just arrived may not be indexed yet."""
+        found = study.instance_metadata([entry]).instances()
+        return bool(read_reports(document for _, document in found))
+
+    unheard: tuple[str, ...] = ()
+    if isinstance(node, WholeNode) and await trio.to_thread.run_sync(is_report):
+        query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study.uid,)),), order=NEWEST_FIRST)
+        with suppress(MeshError):
+            whole = await node.reports.whole(study.uid)
+            node.patients.refuse_mixed((await node.finder.find_quickly(query)).matches)
+            if study.part is None:
+                return whole
+        unheard = await node.reports.update_copy(study.uid)
+    here = await trio.to_thread.run_sync(included_reports, study, [entry])
+    # Its images need not be here, so nothing is said about them.
+    return IncludedReports(reports=here.reports, continued=here.continued, unheard=unheard)
 
 
 def _choose(request: Request, offered: Sequence[str]) -> tuple[str, bool] | None:

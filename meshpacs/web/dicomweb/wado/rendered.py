@@ -198,9 +198,11 @@ class _Pictures:
         if entry is None:
             raise missing_instances(len(entries))
         if entry.sop_class in DOCUMENT_TYPES or entry.sop_class.startswith(REPORTS):
-            send = send_document if entry.sop_class in DOCUMENT_TYPES else send_report
-            study = source.study
-            return _no_picture() if self._small else await send(self._request, reply, study, entry)
+            if self._small:
+                return _no_picture()
+            if entry.sop_class in DOCUMENT_TYPES:
+                return await send_document(self._request, reply, source.study, entry)
+            return await send_report(self._node, self._request, reply, source.study, entry)
         if entry.transfer_syntax in VIDEOS:
             names = {**self._request.path_params, "frames": "1"}
             request = with_path(self._request, names)

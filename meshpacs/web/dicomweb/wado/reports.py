@@ -1,12 +1,18 @@
-"""Writes a structured report (PS3.3 C.17.3) as HTML or plain text, from its DICOM JSON."""
+"""Writes a structured report (PS3.3 C.17.3) as HTML or plain text, from its DICOM JSON.
+
+A doctor's report begins with its warnings, and ends with its later addenda and versions.
+"""
 
 import re
 from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
 from html import escape
 from typing import Any, NamedTuple
 
+from meshpacs.common.ids import SECOND
 from meshpacs.dataset.person_names import readable_names
-from meshpacs.features.reports.views import ReportView
+from meshpacs.features.reports.included import IncludedReports
+from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.json_xml.keywords import items_in, tag_of
 
 Json = Mapping[str, Any]
@@ -35,7 +41,7 @@ class _Entry(NamedTuple):
     below: "list[_Entry]"
 
 
-def report_text(report: Json, view: ReportView | None) -> str:
+def report_text(report: Json, view: ReportView | None, included: IncludedReports) -> str:
     """The report with one line for each entry, indented by its depth."""
 
     def lines(entries: list[_Entry], indent: str) -> Iterator[str]:
@@ -44,12 +50,11 @@ def report_text(report: Json, view: ReportView | None) -> str:
             yield from (indent + line for line in text.splitlines())
             yield from lines(below, indent + "  ")
 
-    title = _title(report, view)
-    parts = (title, "", *lines(_head(report), ""), "", *lines(_content(report), ""), "")
-    return "\n".join(parts)
+    parts = ("\n".join(lines(part, "")) for part in _parts(report, view, included))
+    return "\n\n".join((_title(report, view), *parts)) + "\n"
 
 
-def report_html(report: Json, view: ReportView | None) -> str:
+def report_html(report: Json, view: ReportView | None, included: IncludedReports) -> str:
     """The report as nested lists, without style and script."""
 
     def listed(entries: list[_Entry]) -> str:
@@ -61,12 +66,35 @@ def report_html(report: Json, view: ReportView | None) -> str:
         return f"<ul>\n{''.join(written)}</ul>" if entries else ""
 
     title = escape(_title(report, view))
+    body = "<hr>\n".join(map(listed, _parts(report, view, included)))
     return (
         '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">'
         f'<meta name="viewport" content="width=device-width"><title>{title}</title></head>\n'
-        f"<body><main><h1>{title}</h1>\n{listed(_head(report))}<hr>\n{listed(_content(report))}"
-        "</main></body></html>\n"
+        f"<body><main><h1>{title}</h1>\n{body}</main></body></html>\n"
     )
+
+
+def _parts(report: Json, view: ReportView | None, included: IncludedReports) -> list[list[_Entry]]:
+    """The sections below the title."""
+
+    def warnings(about: ReportView) -> list[_Entry]:
+        return [_Entry("Warning", text, []) for text in included.warnings(about)]
+
+    if view is None:
+        return [_head(report), _content(report)]
+    sequels = [[_sequel(later), *warnings(later)] for later in included.sequels(view)]
+    notice = [_Entry("Warning", "An addendum or a later version follows below.", [])]
+    first = warnings(view) + (notice if sequels else [])
+    return list(filter(None, (first, _head(report), _content(report), *sequels)))
+
+
+def _sequel(later: ReportView) -> _Entry:
+    at = f"{datetime.fromtimestamp(later.signed_us / SECOND, UTC).astimezone():%Y-%m-%d %H:%M}"
+    by = ", ".join(filter(None, (later.signer, later.clinic, at if later.signed_us else "")))
+    below = [_Entry("", later.text, []), _Entry("By", by, [])]
+    if later.is_pdf or later.source is ReportSource.OTHER:
+        below.append(_Entry("The whole document is the instance", later.uid, []))
+    return _Entry("Addendum" if later.is_addendum else "Later version", later.status.value, below)
 
 
 def _title(report: Json, view: ReportView | None) -> str:

@@ -18,6 +18,7 @@ from meshpacs.features.reports.included import IncludedReports
 from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import items_in, tag_of, text_in
+from meshpacs.web.page.advice import advice_text
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import STATIC, TEMPLATES
 
@@ -45,14 +46,12 @@ def report_html(
     pictures: Mapping[tuple[str, int], str] | None = None,
 ) -> Markup:
     """One of the included reports as HTML. An export gives its `key_pictures`."""
-    last = [other for other in included.reports if not other.is_program_result][-1:]
     html = TEMPLATES.get_template("report.html").render(
         t=texts,
         report=report,
         included=included,
         warnings=_warnings(texts, included, report),
         signed=_dated(texts, report.signed_us),
-        is_last=report in last,
         key_images=zip_longest(report.key_images, msgspec.to_builtins(report.key_views)),
         pictures=pictures,
         text_in=text_in,
@@ -97,23 +96,7 @@ def inline_modules(name: str) -> dict[str, str]:
 
 
 def _warnings(texts: Texts, included: IncludedReports, report: ReportView) -> list[str]:
-    """The sentences that say what has happened since a report was written."""
-    names = []
-    if report.is_replaced:
-        names.append("is_withdrawn" if report.is_withdrawn else "replaced")
-    if report.uid in included.with_lost_images and not included.has_no_images:
-        names.append("lost_images")
-    if report.uid in included.with_replaced_images:
-        names.append("replaced_images")
-    uids = {other.uid for other in included.reports}
-    if report.is_addendum and report.predecessor and report.predecessor not in uids:
-        names.append("without_report")
-    if report.uid in included.continued:
-        names.append("continued")
-    warnings = [texts(f"reports.{name}") for name in names]
-    if included.unheard and not report.is_program_result:
-        warnings.append(texts("reports.unheard", clinics=", ".join(included.unheard)))
-    return warnings
+    return [advice_text(texts.language, warning) for warning in included.warnings(report)]
 
 
 def _dated(texts: Texts, at_us: Micros) -> str:

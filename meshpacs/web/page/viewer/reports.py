@@ -7,19 +7,11 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from meshpacs.common.errors import LocalFault, MeshError
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.structs import Frozen, field, replace
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level
-from meshpacs.features.reports.included import (
-    IncludedReports,
-    by_uid,
-    key_image_uids,
-    with_lost_images,
-    with_replaced_images,
-)
 from meshpacs.features.reports.marks import KeyViews, Token, Uid
-from meshpacs.features.reports.views import DraftView, KeyImages, ReportView
-from meshpacs.json_xml.json_reader import Json
+from meshpacs.features.reports.views import DraftView, KeyImages
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.core.view_json import to_json
 from meshpacs.query.order import NEWEST_FIRST
@@ -156,41 +148,13 @@ class ReportViews(Views):
     async def _values(self, request: Request) -> dict[str, Any]:
         node = self._node
         study = check_uid(request.path_params["study"])
-        reached = await node.reports.of_study(study)
-        reports = reached.reports
+        included = await node.reports.whole(study)
         found = await find_study(node, study)
         rows = [study_row(node, match, node.names()) for match in found]
-        known = node.reports.submissions.archived.entries
-        entries = await node.context.executor.read(known, study) if reports else {}
-        included = IncludedReports(
-            with_lost_images=with_lost_images(reports, entries.values()),
-            reports=reports,
-            images=await self._key_images(study, reports),
-            with_replaced_images=await self._with_replaced_images(study, reports),
-            unheard=reached.unheard,
-            has_no_images=reached.has_no_images,
-        )
         return {
             "study": study,
             "rows": rows,
-            "reports": reports,
+            "reports": included.reports,
             "included": included,
             "report_html": partial(report_html, texts_of(request), included),
         }
-
-    async def _with_replaced_images(self, study: str, reports: list[ReportView]) -> frozenset[str]:
-        if not key_image_uids(reports):
-            return frozenset()
-        context = self._node.context
-        is_replaced = partial(context.archive.versions.is_replaced, study)
-        return await context.executor.read(with_replaced_images, reports, is_replaced)
-
-    async def _key_images(self, study: str, reports: list[ReportView]) -> dict[str, Json]:
-        """The metadata of the available key images, by UID."""
-        if not (uids := key_image_uids(reports)):
-            return {}
-        try:
-            found = await self._node.retrievals.find_metadata(study, instances=uids)
-        except MeshError:  # the text is shown, and says that they are not available
-            return {}
-        return by_uid(found.documents())
