@@ -76,6 +76,7 @@ from meshpacs.operation.health.views import (
 from meshpacs.operation.repair.own_studies import OwnStudiesView
 from meshpacs.operation.s3.service import S3View
 from meshpacs.query.query import MemberAnswer, Snippet
+from meshpacs.query.shortfalls import Shortfall
 from meshpacs.web.page.studies.study_filters import Filters
 
 
@@ -214,6 +215,7 @@ STUDIES = {
         complete="Whether all asked clinics have answered, nothing was cut, and no owner's list "
         "of readers may have hidden a match.",
         covered="The same, but clinics may be absent if all their studies were searched at others.",
+        shortfalls=Keys(Shortfall, note="Why matches may be missing, the most important first."),
         truncated="Whether a clinic has more rows than it has returned.",
         unresolved="The number of matches whose counts may be too low.",
         unsought_priors="Present if other clinics were not asked for the confirmed priors of a "
@@ -335,6 +337,7 @@ PATIENTS = {
         missing="The other clinics.",
         uncovered="The missing clinics whose studies were not all searched elsewhere.",
         unsought="Why clinics got no query or no name: null, `no_consent` or `placeholder`.",
+        shortfalls=Keys(Shortfall, note="Why priors may be missing, the most important first."),
     ),
     "schedule add, schedule change, schedule cancel": Keys(Entry),
     "schedule list": Keys(

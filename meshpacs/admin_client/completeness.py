@@ -14,28 +14,49 @@ UNSOUGHT = {
 """Why a patient's priors were not sought at other clinics."""
 
 
-UNRESOLVED = "Clinics have different parts of a study, and not all could say which"
+_SHORTFALLS = {
+    "truncated": "{clinic} has more rows than it returned; narrow the search, or use --json for "
+    "all.",
+    "other_name": "A study with this Patient ID differs in name from the order, and is not listed. "
+    "It may be the patient's: staff decide that under To do on the web page.",
+    "unindexed": "{clinic} has not indexed {studies} for this search yet.",
+    "uncertain": "Not all answers could be compared, so counts with ≥ may be too low.",
+    "locked": "This node withholds {studies} that may match, because it lacks the key to a "
+    "correction. See `meshpacs health`.",
+    "lost": "{clinic} has lost images of {studies} that may match.",
+}
+"""The sentence for each reason of `query/shortfalls.py`. Those of the clinics that are `missing`
+or have `withheld` studies need the details in the report."""
+
+
+def reasons(found: Json) -> set[str]:
+    """The reasons why a result may be incomplete."""
+    return {shortfall["reason"] for shortfall in found["shortfalls"]}
+
+
+def _sentences(shortfalls: Iterable[Json]) -> list[str]:
+    return [
+        _SHORTFALLS[one["reason"]].format(
+            clinic=one["clinic"] or "A clinic", studies=count_studies(one["studies"])
+        )
+        for one in shortfalls
+        if one["reason"] not in ("missing", "withheld")
+    ]
 
 
 def search_gaps(found: Json) -> list[str]:
     """Say why matches can be missing; nothing if copies cover all absent clinics."""
     if is_covered(found):
-        return losses(found["report"])
-    _count, *reasons = completeness(found["report"])
-    if found["unresolved"]:
-        reasons.append(f"{UNRESOLVED}: counts may be too low.")
-    return ["This answer is not complete.", *reasons]
+        return _sentences(found["shortfalls"])
+    _count, *sentences = completeness(found)
+    return ["This answer is not complete.", *sentences]
 
 
 def limited_search_gaps(found: Json, limit: int) -> list[str]:
     """Say that a limit has cut a result, and why else matches can be missing."""
-    members = [
-        member | {"status": "answered"} if has_answered(member) else member
-        for member in found["report"]["members"]
-    ]
-    other_gaps = search_gaps(found | {"report": found["report"] | {"members": members}})
+    others = [one for one in found["shortfalls"] if one["reason"] != "truncated"]
     return [
-        *other_gaps,
+        *search_gaps(found | {"shortfalls": others}),
         f"The limit of {limit} has cut the result: raise it, or narrow the search.",
     ]
 
@@ -46,7 +67,7 @@ def prior_gaps(found: Json) -> list[str]:
     gaps = [f"There may be more at {', '.join(uncovered)}."] if uncovered else []
     if why := UNSOUGHT.get(found.get("unsought") or ""):
         gaps.append(why)
-    return gaps
+    return gaps + _sentences(one for one in found["shortfalls"] if one["studies"])
 
 
 def fetch_gaps(done: Json) -> list[str]:
@@ -70,8 +91,12 @@ def has_answered(member: Json) -> bool:
     return member["status"] in ("answered", "truncated")
 
 
-def completeness(report: Json | None) -> list[str]:
-    """Say how many clinics answered, then why each of the others did not answer in full."""
+def completeness(found: Json) -> list[str]:
+    """Say how many clinics answered, then why others did not, and what else a result may lack."""
+    return [*_clinics(found["report"]), *_sentences(found["shortfalls"])]
+
+
+def _clinics(report: Json | None) -> list[str]:
     if report is None:
         return ["Only this clinic's archive was searched."]
     asked = [member for member in report["members"] if member["status"] != "outside"]
@@ -81,10 +106,7 @@ def completeness(report: Json | None) -> list[str]:
     clinics = plural(len(asked), "clinic")
     took = milliseconds(report["took_us"])
     sentences = [f"{len(answered)} of {clinics} answered in {took}{distance}."]
-    sentences += [missing_answer(member) for member in asked if member["status"] != "answered"]
-    sentences += [not_indexed(m["name"], m["unindexed"]) for m in asked if m.get("unindexed")]
-    sentences += losses(report)
-    sentences += locks(report)
+    sentences += [missing_answer(member) for member in asked if not has_answered(member)]
     sentences += _limits(report)
     outside = sorted(m["name"] for m in report["members"] if m["status"] == "outside")
     if outside and report.get("no_path"):
@@ -117,35 +139,12 @@ def _limits(report: Json) -> Iterable[str]:
             yield f"{who}. Complete the search: meshpacs find FAMILY GIVEN BIRTH_DATE"
 
 
-def not_indexed(name: str, count: int) -> str:
-    return f"{name} has not indexed {count_studies(count)} for this search yet."
-
-
-def losses(report: Json | None) -> list[str]:
-    """Name the clinics that have lost studies which the search might have found."""
-    return [
-        f"{member['name']} has lost images of {count_studies(member['lost'])} that may match."
-        for member in (report["members"] if report else ())
-        if member.get("lost")
-    ]
-
-
-def locks(report: Json | None) -> list[str]:
-    """Say if this clinic withholds locked studies which the search might have found."""
-    return [
-        f"This node withholds {count_studies(member['locked'])} that may match, because it lacks "
-        "the key to a correction. See `meshpacs health`."
-        for member in (report["members"] if report else ())
-        if member.get("locked")
-    ]
-
-
 def is_covered(found: Json) -> bool:
     return bool(found["complete"] or found["covered"])
 
 
 def missing_answer(member: Json) -> str:
-    """Why a member has not answered in full, and what that hides."""
+    """Why a member has not answered, and what that hides."""
     if not (absence := member.get("absence")):
         return _reason(member)
     return str(absence["what"]) if absence["covered"] else f"{_reason(member)} {absence['what']}"
@@ -168,10 +167,6 @@ def _reason(member: Json) -> str:
             return (
                 f"The clock of {name} is {minutes:.0f} min {direction} ours; it cannot answer. "
                 "Either may be wrong: synchronize both with NTP."
-            )
-        case "truncated":
-            return (
-                f"{name} has more rows than it returned; narrow the search, or use --json for all."
             )
         case status:
             return labels("studies").get(status, f"{{name}}: {status}").format(name=name)

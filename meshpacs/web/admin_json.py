@@ -62,6 +62,7 @@ def query_json(result: QueryResult, *, with_dicom_json: bool = False) -> Json:
     return {
         "complete": result.complete,
         "covered": result.covered,
+        "shortfalls": [to_json(shortfall) for shortfall in result.shortfalls],
         "truncated": result.truncated,
         "unresolved": result.unresolved,
         **({"unindexed": result.unindexed} if result.unindexed else {}),

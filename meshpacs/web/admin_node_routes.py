@@ -120,7 +120,7 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
             await search.check_empty_result()
         shared = SharedIds(typed.queries, node.patients.person)
         shared.add(result.matches)
-        found = query_json(result, with_dicom_json=body.dicom_json)
+        found = query_json(await search.explained(result), with_dicom_json=body.dicom_json)
         return about | found | _ids_json(search, shared)
     await _open_restricted(node, [query], body.emergency, send)
     search = await node.id_searches.by_keys(query, is_typed=True, listed=listed)
@@ -134,7 +134,8 @@ async def _find(node: WholeNode, send: SendEvents, body: FindBody) -> object:
         matches = await search.listed(found.matches)
         is_empty = is_empty and not matches
         shared.add(matches)
-        return query_json(replace(found, matches=matches), with_dicom_json=body.dicom_json)
+        found = await search.explained(replace(found, matches=matches))
+        return query_json(found, with_dicom_json=body.dicom_json)
 
     if body.whole:
         last: Json = {}

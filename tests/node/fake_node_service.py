@@ -509,9 +509,6 @@ class FakeNodeService:
     async def prepare_search(self, query: Query) -> bool:
         return self.is_only_member
 
-    async def count_lost(self, query: Query) -> int:
-        return 0
-
     def _remember(self, *what: object) -> None:
         self.asked.append(what)
         if self.fault is not None:

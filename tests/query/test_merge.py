@@ -6,6 +6,7 @@ import pytest
 
 from meshpacs.common.ids import Digest, NodeId, QueryId
 from meshpacs.common.instances import InstanceEntry, StudyState, study_root
+from meshpacs.common.structs import replace
 from meshpacs.dataset.attributes import Level, Record, Value, attribute_by_keyword
 from meshpacs.query.merge import Match, QueryResult, holders_in_order, merge, needs_holdings
 from meshpacs.query.order import NEWEST_FIRST
@@ -303,12 +304,6 @@ def test_a_member_stays_truncated_only_if_its_further_rows_are_missing() -> None
     assert [each.status for each in members] == [Status.ANSWERED, Status.TRUNCATED, Status.BUSY]
 
 
-def test_a_report_says_whether_locked_studies_may_match() -> None:
-    clear, locked = (MemberAnswer(ANNA, Status.ANSWERED, locked=count) for count in (0, 1))
-    assert not CompletenessReport(bytes(16), (clear,), 0).has_locked
-    assert CompletenessReport(bytes(16), (clear, locked), 0).has_locked
-
-
 def test_rows_without_a_uid_are_not_merged() -> None:
     rows: Rows = {ANNA: (study(uid=""), study(uid="")), BERT: (study(uid=""),)}
     assert len(merge(Level.STUDY, rows, {})) == 3
@@ -492,11 +487,11 @@ def result_of(answer: MemberAnswer, limits: ReaderLimits | None = None) -> Query
 
 def test_a_local_result_is_complete_unless_it_is_truncated_unresolved_or_unindexed() -> None:
     local = QueryResult((), None, truncated=False, unresolved=0)
-    assert (local.complete, local.is_indexing, local.withholding) == (True, False, ())
+    assert (local.complete, local.shortfalls, local.withholding) == (True, (), ())
     assert not QueryResult((), None, truncated=True, unresolved=0).complete
     assert not QueryResult((), None, truncated=False, unresolved=1).complete
-    indexing = QueryResult((), None, truncated=False, unresolved=0, unindexed=1)
-    assert (indexing.complete, indexing.is_indexing) == (False, True)
+    indexing = replace(local, own=MemberAnswer(ANNA, Status.ANSWERED, unindexed=1))
+    assert (indexing.complete, indexing.unindexed) == (False, 1)
 
 
 def test_only_a_failed_answer_says_how_long_an_archive_has_hung() -> None:
@@ -514,7 +509,7 @@ def test_an_absent_member_leaves_a_result_incomplete_even_if_it_is_covered(cover
 @pytest.mark.parametrize("unindexed", [0, 1])
 def test_a_result_is_incomplete_while_a_member_is_indexing(unindexed: int) -> None:
     result = result_of(MemberAnswer(ANNA, Status.ANSWERED, unindexed=unindexed))
-    assert (result.is_indexing, result.complete) == (bool(unindexed), not unindexed)
+    assert result.complete == (not unindexed)
 
 
 @pytest.mark.parametrize(("is_named", "owners"), [(True, (CARL,)), (False, (CARL, BERT))])

@@ -66,7 +66,7 @@ def fetch(
     if "kept" in found and not found["matches"]:
         yield Answer({"kept": found["kept"]}, incomplete=True)
         yield Line("The study was not found, but it may be out of reach.", "bold yellow")
-        yield from completeness(found["report"])
+        yield from completeness(found)
         yield KEPT
         return
     done = _fetch(client, body)

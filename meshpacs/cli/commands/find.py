@@ -8,15 +8,7 @@ import re
 
 import click
 
-from meshpacs.admin_client.completeness import (
-    UNRESOLVED,
-    completeness,
-    is_covered,
-    locks,
-    losses,
-    missing_answer,
-    not_indexed,
-)
+from meshpacs.admin_client.completeness import completeness, missing_answer, reasons
 from meshpacs.admin_client.search_hints import empty_result_hint, shared_id_hint
 from meshpacs.admin_client.studies import all_matches
 from meshpacs.admin_client.transport import FIND_S, Client
@@ -171,7 +163,7 @@ def find(
     found = client.follow("/v1/find", first, show_emergency, answer_s=FIND_S)
     if is_for_script() and found["truncated"] and "limit" not in body and not words:
         found = all_matches(client, body)
-    is_lost = not found["matches"] and (losses(found["report"]) or locks(found["report"]))
+    is_lost = not found["matches"] and reasons(found) & {"lost", "locked"}
     if keep and found["report"] and not found["complete"]:
         found["kept"] = client.post(
             "/v1/kept", {"text": words, "keys": body["keys"]}, answer_s=FIND_S
@@ -220,16 +212,10 @@ def _found_lines(found: Json) -> Lines:
     covered = {
         missing_answer(member) for member in members if (member.get("absence") or {}).get("covered")
     }
-    for number, sentence in enumerate(completeness(found["report"])):
+    for number, sentence in enumerate(completeness(found)):
         yield Line(sentence, "bold" if number == 0 else "" if sentence in covered else "yellow")
-    if found.get("unindexed"):
-        yield Line(not_indexed("This clinic", found["unindexed"]), "yellow")
-    if found["unresolved"]:
-        yield Line(f"{UNRESOLVED}: counts with ≥ may be too low.", "yellow")
     if conclusion := _conclusion(found):
-        may_exist = losses(found["report"]) or locks(found["report"])
-        style = "green" if is_covered(found) and not may_exist else "bold yellow"
-        yield Line(conclusion, style)
+        yield Line(conclusion, "bold yellow" if found["shortfalls"] else "green")
 
 
 def _matches_table(found: Json) -> Table:
@@ -278,11 +264,11 @@ def _conclusion(found: Json) -> str:
     """The closing sentence of a search: whether nothing was found, and whether that is certain."""
     noun = NOUNS[found["level"]]
     nothing = not found["matches"]
-    if found["report"] is None and not found.get("unindexed"):
-        return f"No such {noun} here; the other clinics were not asked." if nothing else ""
-    if nothing and losses(found["report"]):
+    if nothing and "lost" in reasons(found):
         return f"No such {noun} was found, but it may be lost."
-    if not is_covered(found) or locks(found["report"]):
+    if reasons(found) - {"lost"}:
         subject = f"No such {noun} was found, but this" if nothing else "This"
         return f"{subject} answer is not complete."
+    if found["report"] is None:
+        return f"No such {noun} here; the other clinics were not asked." if nothing else ""
     return f"No such {noun} was found at the clinics that were asked." if nothing else ""

@@ -23,6 +23,7 @@ from meshpacs.dicom.scp.accepted_association import (
     incomplete_comment,
 )
 from meshpacs.dicom.scp.c_find import (
+    COMMENTS,
     OTHER_NAME,
     has_default_issuer,
     has_outside_issuer,
@@ -47,6 +48,7 @@ from meshpacs.node.patients.person import (
     patient_in,
     study_uid_of,
 )
+from meshpacs.query import shortfalls
 from meshpacs.query.delivery import DeliveryOrder
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.mixed_studies import SelectedPatient, is_mixed, patient_of, to_values
@@ -206,7 +208,7 @@ async def _studies_of_patient(
         if not asked_issuer and await _is_another_clinics_id(association, patient_id):
             doubt = OTHER_ISSUER
     if answer.doubt and answer.doubt.comment == MAY_BE_LOST:
-        doubt = "LOST STUDIES MAY MATCH"
+        doubt = COMMENTS[shortfalls.Reason.LOST]
     doubt = doubt or gap
     return FoundStudies(tuple(patients), patients, doubt, _incomplete(association, answer, found))
 
@@ -515,26 +517,22 @@ async def _find_matches(
     query = Query(level, tuple(sorted(keys)), returns=returns, named=named or None)
     with as_status(association.calling_title):
         result = await search(association, query, local_only=local_only)
-        if result.report is None:
-            lost = await association.node_service.finder.count_lost(query)
-        else:
-            lost = sum(member.lost for member in result.report.members)
     node_id = association.node_service.node
     found = [replace(m, record=with_issuer(m, result, node_id)) for m in result.matches]
-    return _Answer(found, _doubt(result, lost), result)
+    return _Answer(found, _doubt(result), result)
 
 
-def _doubt(result: QueryResult, lost: int) -> RetrievalFailed | None:
-    if lost:
+def _doubt(result: QueryResult) -> RetrievalFailed | None:
+    """The failure of a retrieval that finds nothing. A loss comes first: waiting does not help.
+
+    A locked study is no reason, since it may match every patient.
+    """
+    reasons = [shortfall.reason for shortfall in result.shortfalls]
+    if shortfalls.Reason.LOST in reasons:
         return RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, MAY_BE_LOST)
-    if silent := _silent_members(result):
-        return not_found_yet(silent)
-    return not_named() if result.withholding else None
-
-
-def _silent_members(result: QueryResult) -> int:
-    members = result.report.asked if result.report is not None else ()
-    return sum(member.is_missing for member in members)
+    if shortfalls.Reason.MISSING in reasons:
+        return not_found_yet(reasons.count(shortfalls.Reason.MISSING))
+    return not_named() if shortfalls.Reason.WITHHELD in reasons else None
 
 
 def _issuer(record: Record) -> str:

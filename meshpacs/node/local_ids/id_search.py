@@ -31,7 +31,7 @@ from meshpacs.node.patients.patients import Patients
 from meshpacs.node.patients.person import BIRTH_DATE, Person, patient_id_in, patient_in, record_of
 from meshpacs.node.patients.views import StudyPatient
 from meshpacs.query.matching import Predicate, matches, universal
-from meshpacs.query.merge import Match
+from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.naming import exact_values
 from meshpacs.query.order import ACCESSION
 from meshpacs.query.query import Query, UnsentQuery
@@ -103,6 +103,10 @@ class IdSearch(Component):
         """Those of the matches that are listed."""
         await self.learn(match.record for match in found)
         return tuple(match for match in found if self.has(match.record))
+
+    async def explained(self, result: QueryResult) -> QueryResult:
+        """A result whose matches have passed `has`, with `lacks_own_study` among its shortfalls."""
+        return replace(result, lacks_own_study=await self.lacks_own_study())
 
     async def lacks_own_study(self) -> bool:
         """Whether an order has kept a match off the list that may be its patient's after all.

@@ -26,7 +26,7 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.pending_query import PendingQuery
 from meshpacs.node.outgoing.local_studies import LocalStudies, LocalStudy
 from meshpacs.node.readers.access import ReadAccess
-from meshpacs.node.search.finder import Finder
+from meshpacs.node.search.finder import NOTHING, Finder
 from meshpacs.query.equal_answers import answer_equally
 from meshpacs.query.naming import exact_values, named_in
 from meshpacs.query.query import CompletenessReport, MemberAnswer, Query, ReaderLimits, Row, Status
@@ -168,8 +168,7 @@ class _Check:
         """Whether the check has ended, and has shown nothing of which a search would warn."""
         if not self.ended.is_set() or self.is_outdated:
             return False
-        report = self.report
-        return report.covered and not any(member.lost or member.locked for member in report.members)
+        return not replace(NOTHING, report=self.report).shortfalls
 
 
 class HolderChecks(Component):

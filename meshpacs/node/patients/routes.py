@@ -53,6 +53,7 @@ async def _priors(patients: Patients, names: Names, *, study_uid: str) -> object
         "missing": missing,
         "uncovered": [known.get(member) or short(member) for member in members if member in gaps],
         "unsought": unsought,
+        "shortfalls": timeline.shortfalls,
     }
 
 

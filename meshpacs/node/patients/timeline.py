@@ -31,6 +31,7 @@ from meshpacs.query.naming import is_distinct
 from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import Absence, NamedPatient, Query, Status
 from meshpacs.query.same_person import compare
+from meshpacs.query.shortfalls import Reason, Shortfall, in_order
 from meshpacs.query.typed_names import name_key
 
 _CLOSEST = Relation.REJECTED, Relation.SAME, Relation.POSSIBLE, Relation.SIMILAR, Relation.OTHER
@@ -62,6 +63,8 @@ class Timeline(Frozen):
     """The members that have answered all queries in full; none if no query was sent."""
     unsupporting: frozenset[NodeId] = frozenset()
     """The members in `missing` whose release cannot answer the queries."""
+    shortfalls: tuple[Shortfall, ...] = ()
+    """Why studies may be missing, of any of the people who were sought together."""
 
     @property
     def uncovered(self) -> list[NodeId]:
@@ -216,6 +219,7 @@ async def _find_timelines(
             absences=answers.absences,
             answered=answers.answered,
             unsupporting=answers.unsupporting,
+            shortfalls=answers.shortfalls,
         )
         if may_match:
             priors = matching_priors(patients, person, found=candidates, scheduled=scheduled)
@@ -239,7 +243,8 @@ async def _search_all(
     async def search(place: int, query: Query, local_only: bool) -> None:
         found = await _search(patients, query, people, local_only=local_only)
         if found.truncated and attributes.PATIENT_NAME in dict(query.keys):
-            found = replace(found, report=None)  # too many namesakes are no gap in the priors
+            # Too many namesakes are no gap in the priors.
+            found = replace(found, report=None, truncated=False)
         results[place] = found
 
     try:
@@ -274,6 +279,7 @@ class _Answers(Frozen):
     absences: Mapping[NodeId, Absence]
     answered: frozenset[NodeId]
     unsupporting: frozenset[NodeId]
+    shortfalls: tuple[Shortfall, ...]
 
 
 def _answers(results: Sequence[QueryResult], unasked: tuple[NodeId, ...]) -> _Answers:
@@ -285,7 +291,12 @@ def _answers(results: Sequence[QueryResult], unasked: tuple[NodeId, ...]) -> _An
     incomplete = [member for member in asked if member.status is not Status.ANSWERED]
     incomplete.sort(key=lambda member: not member.is_covered)  # the last one of a member counts
     missing = {member.node: member.absence for member in incomplete}
+    names = {node: name for result in results for node, name in result.names.items()}
+    shortfalls = [Shortfall(Reason.WITHHELD, names.get(node) or short(node)) for node in unasked]
+    shortfalls += (shortfall for result in results for shortfall in result.shortfalls)
     return _Answers(
+        # Counts that may be too low hide no prior.
+        shortfalls=in_order(one for one in shortfalls if one.reason is not Reason.UNCERTAIN),
         missing=tuple(sorted(missing)),
         withholding=withholding,
         absences={node: absence for node, absence in missing.items() if absence is not None},
@@ -356,7 +367,7 @@ async def with_birth_dates_of(
 async def _search(
     patients: Patients, query: Query, people: Sequence[Person], *, local_only: bool
 ) -> QueryResult:
-    here = await patients.search(query, local_only=True)
+    here = await patients.search(query, local_only=True, names_patient=local_only)
     found = here if local_only else await patients.search(query)
     if found.truncated and BIRTH_DATE in dict(query.keys):
         # Thousands can have a birth date that stands for "unknown".

@@ -141,6 +141,7 @@ def test_find_has_a_json_document(node: Served) -> None:
         "level",
         "complete",
         "covered",
+        "shortfalls",
         "truncated",
         "unresolved",
         "matches",

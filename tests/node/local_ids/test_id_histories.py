@@ -209,13 +209,13 @@ async def test_an_id_means_our_patient_after_an_ordinary_history(history, steps,
 
 
 async def failing_ways(history, staff, keys="PatientID=7"):
-    """The ways in whose search fails, or says that it may lack a study."""
+    """The ways in whose search fails, and the page if it says that it may lack a study."""
     node = history.nord.service
     failing = set()
     async with running_server(node, issuer="NORD") as server, server.associate() as requestor:
         query = parse_query(keys.split("&"), Level.STUDY)
         *_, final = await find(requestor, Level.STUDY, query.keys)
-    if (final.status, final.comment) != (statuses.SUCCESS, ""):
+    if final.status != statuses.SUCCESS:
         assert (final.status, final.comment) == (statuses.INCOMPLETE, OTHER_NAME)
         failing.add("C-FIND")
     history.count += 1
@@ -271,6 +271,7 @@ async def test_an_empty_search_fails_by_each_way_until_staff_have_answered(histo
 
 
 @pytest.mark.expensive
+@pytest.mark.filterwarnings("ignore::meshpacs.errors.IncompleteWarning")
 async def test_once_the_ordered_patient_is_examined_staff_are_asked_only_once(history):
     await history.play("exam anna, order karl, exam karl")
     staff = await browser(history.nord.service, history.folder)

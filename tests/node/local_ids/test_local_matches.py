@@ -165,7 +165,7 @@ async def test_relabelled_instances_are_the_owners_and_no_clinic_is_asked(clinic
     patients = clinics.nord.service.patients
     search = patients.search
 
-    async def only_here(query, *, local_only=False):
+    async def only_here(query, *, local_only=False, names_patient=False):
         assert local_only
         return await search(query, local_only=True)
 

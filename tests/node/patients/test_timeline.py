@@ -120,7 +120,7 @@ async def test_separate_practices_get_no_name_that_may_not_be_named(tmp_path):
         patients = nord.service.patients
         search, sent = patients.search, []
 
-        async def noted(query, *, local_only=False):
+        async def noted(query, *, local_only=False, names_patient=False):
             sent.extend(() if local_only else dict(query.keys))
             return await search(query, local_only=local_only)
 

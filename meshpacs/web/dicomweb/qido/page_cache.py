@@ -46,7 +46,7 @@ class SearchAnswer(Frozen):
     total: int
     """Number of all matches."""
     missing: str
-    """A sentence that names the members whose matches are missing, or empty."""
+    """The sentences that say why matches may be missing, or empty."""
     after: Position | None = None
     """Where the search continues, if older studies were not searched; `total` then lacks them."""
 

@@ -23,6 +23,7 @@ from meshpacs.query.merge import QueryResult
 from meshpacs.query.order import INSTANCE_NUMBER, SERIES_NUMBER, STUDY_DATE, STUDY_TIME
 from meshpacs.query.parser import parse_keys, parse_query
 from meshpacs.query.query import Query, Rules
+from meshpacs.query.shortfalls import Reason
 from meshpacs.web.dicomweb.http.responses import missing_members, quoted
 
 OPTIONS = frozenset({
@@ -207,15 +208,18 @@ def _path(level: Level, record: Record) -> str:
     return "".join([name + quoted(first_text(record, tag)) for name, tag in _PATHS[level]])
 
 
+_SHORTFALLS = {
+    Reason.TRUNCATED: "More matches exist than are listed.",
+    Reason.OTHER_NAME: "A study with this Patient ID differs in name from the order: see To do.",
+    Reason.UNINDEXED: "Older studies are still being indexed, and may be missing.",
+    Reason.UNCERTAIN: "Counts may be too low.",
+    Reason.LOCKED: "Locked studies may match.",
+    Reason.LOST: "Lost studies may match.",
+}
+
+
 def missing_answers(result: QueryResult) -> str:
-    """A sentence that names the members whose matches may be missing; empty if there are none."""
-    if result.covered and result.report and any(member.lost for member in result.report.members):
-        return "Lost studies may match."
-    if result.covered and result.report and result.report.has_locked:
-        return "Locked studies may match."
-    if result.is_indexing:
-        silent = missing_members(result.report, result.names) if result.report else ""
-        return f"Older studies are still being indexed, and may be missing. {silent}".strip()
-    if result.covered or result.report is None:
-        return "More matches exist than are listed." if result.truncated else ""
-    return missing_members(result.report, result.names) or "Counts may be too low."
+    """The sentences that say why matches may be missing; empty if none can."""
+    members = "" if result.report is None else missing_members(result.report, result.names)
+    words = _SHORTFALLS | {Reason.MISSING: members, Reason.WITHHELD: members}
+    return " ".join(dict.fromkeys(words[shortfall.reason] for shortfall in result.shortfalls))

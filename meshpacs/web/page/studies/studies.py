@@ -31,6 +31,7 @@ from meshpacs.node.search.sorted_page import FoundStudies
 from meshpacs.node.search.study_search import search_all_clinics, search_own_archive
 from meshpacs.query.order import COLUMNS, position_of
 from meshpacs.query.query import MemberAnswer, Position, Query, ReaderLimits, Status
+from meshpacs.query.shortfalls import Reason, shortfalls_of
 from meshpacs.typed.modalities import MODALITIES
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.forms import invalid_form, read_form
@@ -478,15 +479,13 @@ def _expired() -> LocalFault:
 
 
 def _reason(texts: Texts, answer: MemberAnswer, names: Mapping[NodeId, str]) -> str:
-    """Why studies of a member may be missing, as a sentence."""
+    """Why studies of a member may be missing, in sentences."""
     name = names.get(answer.node) or short(answer.node)
-    if answer.unindexed:
-        return texts("studies.unindexed", name=name, n=answer.unindexed)
-    if answer.locked:
-        return texts("studies.locked", n=answer.locked)
-    if answer.status is Status.ANSWERED:
-        return texts("studies.lost", name=name)
-    if answer.status is Status.UNREACHABLE and not answer.since_us:
-        return texts("studies.never_heard", name=name)
     since = texts.moment(answer.since_us) if answer.since_us else ""
-    return texts(f"studies.{answer.status}", name=name, since=since)
+    status = "never_heard" if answer.status is Status.UNREACHABLE and not since else answer.status
+    return " ".join(
+        texts(f"studies.{status}", name=name, since=since)
+        if shortfall.reason is Reason.MISSING
+        else texts(f"studies.{shortfall.reason}", name=name, n=shortfall.studies)
+        for shortfall in shortfalls_of(answer)
+    )
