@@ -248,7 +248,7 @@ async def test_misses_count_once_hits_not_again_and_typed_names_keep_a_fifth(cli
 async def exchange_by_hand(asker, non_partner, patient=HER):
     """The number of points that a non-partner offers, and its last answer."""
     context = asker.context
-    ids = {"asker": context.node, "non-partner": non_partner.context.node}
+    ids = {"asker": context.node, "non_partner": non_partner.context.node}
     pair = name_exchange.pair_of(context.stored_identity.mesh, **ids)
     seeking = name_exchange.seek(bytes(32), pair, patient, 0)
     async with context.connections.requests(non_partner.context.node) as link:
