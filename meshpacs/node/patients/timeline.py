@@ -202,6 +202,7 @@ async def _find_timelines(
     results = await _search_all(patients, people, queries, names)
     by_key = _studies_by_key(results)
     answers = _answers(results, unasked)
+    shortfalls = _shortfalls(results, unasked)
 
     may_match = patients.is_matching_on() and not local_only
     scheduled = await patients.scheduled() if may_match else ()
@@ -219,7 +220,7 @@ async def _find_timelines(
             absences=answers.absences,
             answered=answers.answered,
             unsupporting=answers.unsupporting,
-            shortfalls=answers.shortfalls,
+            shortfalls=shortfalls,
         )
         if may_match:
             priors = matching_priors(patients, person, found=candidates, scheduled=scheduled)
@@ -279,7 +280,6 @@ class _Answers(Frozen):
     absences: Mapping[NodeId, Absence]
     answered: frozenset[NodeId]
     unsupporting: frozenset[NodeId]
-    shortfalls: tuple[Shortfall, ...]
 
 
 def _answers(results: Sequence[QueryResult], unasked: tuple[NodeId, ...]) -> _Answers:
@@ -291,12 +291,7 @@ def _answers(results: Sequence[QueryResult], unasked: tuple[NodeId, ...]) -> _An
     incomplete = [member for member in asked if member.status is not Status.ANSWERED]
     incomplete.sort(key=lambda member: not member.is_covered)  # the last one of a member counts
     missing = {member.node: member.absence for member in incomplete}
-    names = {node: name for result in results for node, name in result.names.items()}
-    shortfalls = [Shortfall(Reason.WITHHELD, names.get(node) or short(node)) for node in unasked]
-    shortfalls += (shortfall for result in results for shortfall in result.shortfalls)
     return _Answers(
-        # Counts that may be too low hide no prior.
-        shortfalls=in_order(one for one in shortfalls if one.reason is not Reason.UNCERTAIN),
         missing=tuple(sorted(missing)),
         withholding=withholding,
         absences={node: absence for node, absence in missing.items() if absence is not None},
@@ -305,6 +300,19 @@ def _answers(results: Sequence[QueryResult], unasked: tuple[NodeId, ...]) -> _An
             member.node for member in incomplete if member.status is Status.UNSUPPORTED
         ),
     )
+
+
+def _shortfalls(results: Sequence[QueryResult], unasked: Iterable[NodeId]) -> tuple[Shortfall, ...]:
+    """The shortfalls of all queries. Counts that may be too low hide no prior."""
+    names = {node: name for result in results for node, name in result.names.items()}
+    found = [Shortfall(Reason.WITHHELD, names.get(node) or short(node)) for node in unasked]
+    found += (shortfall for result in results for shortfall in result.shortfalls)
+    return in_order(one for one in found if one.reason is not Reason.UNCERTAIN)
+
+
+def omissions(*timelines: Timeline) -> tuple[Shortfall, ...]:
+    """The shortfalls that count studies: unindexed, locked and lost ones."""
+    return in_order(one for timeline in timelines for one in timeline.shortfalls if one.studies)
 
 
 def _related_studies(

@@ -212,7 +212,7 @@ async def test_a_lost_prior_is_named_for_its_patient_alone(history, clinic):
     nord = history.nord
     if clinic != "alone":
         await history.mesh.member("Sued", nord, issuer="SUED")
-    await history.play("others, exam anna, exam anna")
+    await history.play("others, exam anna, exam anna, order anna")
     lost, kept = sorted(history.names)
     if clinic == "with a restricted patient":
         await nord.service.restrictions.restrict("7")
@@ -226,6 +226,8 @@ async def test_a_lost_prior_is_named_for_its_patient_alone(history, clinic):
         archive.verify(entry.root, entry.transfer_syntax)
     for way, texts in (await said(nord, history.folder, kept)).items():
         assert all("lost images" in text or "lost studies" in text.lower() for text in texts), way
+    staff = await browser(nord.service, history.folder / "reception")
+    assert b"Priors may be missing. Nord has lost images" in (await staff.get("/scheduled")).body
     priors = await document_of(nord, "patient", "priors", kept)
     assert priors["shortfalls"] == [{"reason": "lost", "clinic": "Nord", "studies": 1}]
     assert (priors["missing"], priors["uncovered"]) == ([], [])

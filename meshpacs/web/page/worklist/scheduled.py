@@ -49,13 +49,12 @@ from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.known_patient import differing_values, known_patient, worklist_warning
 from meshpacs.node.patients.patients import InUse
 from meshpacs.node.patients.person import patient_in, study_uid_of
-from meshpacs.node.patients.timeline import Timeline
+from meshpacs.node.patients.timeline import Timeline, omissions
 from meshpacs.node.patients.views import Relation, Unsought
 from meshpacs.node.restrictions.views import ConsentView
 from meshpacs.node.worklist.mpps_status import State
 from meshpacs.node.worklist.performed_steps import PerformedView
 from meshpacs.query.query import Query
-from meshpacs.query.shortfalls import in_order
 from meshpacs.typed.modalities import MODALITIES, unusual_modality
 from meshpacs.web.page.forms import Doubt, Form, day_in, read_form
 from meshpacs.web.page.match_decisions import after_rejection, decision_in
@@ -165,7 +164,7 @@ class ScheduledViews(Views):
             missing=sorted(
                 {names.get(n) or short(n) for timeline in timelines for n in timeline.uncovered}
             ),
-            omitted=in_order(s for timeline in timelines for s in timeline.shortfalls if s.studies),
+            omitted=omissions(*timelines),
             unusable=found.unusable,
             messages=await self._node.practice_store.count_waiting()
             + len(await self._node.results.outbox.in_state(ResultState.REFUSED)),
