@@ -154,12 +154,26 @@ class OwnOffers:
                 due.append(chosen.node)
             for holder in due:
                 self.note_offer(study, holder, now_s)
-                offers.setdefault(holder, []).append((study, owed.holders))
+                offers.setdefault(holder, []).append((study, self._sources(owed)))
         self._deferred = round_.deferred
         for holder, owed in self._ask_for_space(unplaced, round_.members.values()):
             self.note_offer(owed.study, holder, now_s)
-            offers.setdefault(holder, []).append((owed.study, owed.holders))
+            offers.setdefault(holder, []).append((owed.study, self._sources(owed)))
         return {holder: tuple(studies) for holder, studies in offers.items()}
+
+    def _sources(self, owed: OwedStudy) -> tuple[NodeId, ...]:
+        """The holders that an offer names. The new holder wants all that any of them has.
+
+        A member without a lease here may have only another owner's version, which it gives to that
+        owner's holders alone. The copy would wait for that version for ever. So such a member is
+        named only if this node cannot supply the study, or has only added to it.
+        """
+        uid = owed.study.study_uid
+        is_here = any(copy.root == owed.study.root for copy in self._table.held([uid]))
+        if not is_here or self._table.added_to(uid):
+            return owed.holders
+        leased = self._table.named_holders(uid)
+        return tuple(holder for holder in owed.holders if holder in leased)
 
     def _next_holder(
         self,

@@ -249,7 +249,10 @@ class SharedStudies:
             if copies.pop(node, None) is None or placement.wanted == RESTRICTED:
                 return None
             owner = owner_of(placement.origin)
-            may_hold = allowed(placement.origin) or copies
+            # If all copies count, all are allowed, even those of an addition to another clinic's
+            # study. These follow that clinic's list, which the placement does not name.
+            all_count = placement.good > len(copies)
+            may_hold = copies if all_count else allowed(placement.origin) or copies
             holds_for = list(placement.other_coordinators)
             keeper: NodeId | None = owner
             shares: dict[_Share, NodeId] = {}

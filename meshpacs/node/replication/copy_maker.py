@@ -17,7 +17,7 @@ from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import Damaged, MeshError, Unavailable
 from meshpacs.common.fetch_results import FetchDone
 from meshpacs.common.ids import NodeId, short
-from meshpacs.common.instances import StudyState, study_root
+from meshpacs.common.instances import InstanceEntry, StudyState, study_root
 from meshpacs.common.limits import GIB, MIB
 from meshpacs.common.logger import log
 from meshpacs.common.structs import Component, Frozen, field
@@ -25,6 +25,7 @@ from meshpacs.common.workers import UNTIL_WOKEN, Worker
 from meshpacs.mesh.fetching.bulk_client import Bulk
 from meshpacs.mesh.fetching.fetch_manager import FetchManager
 from meshpacs.mesh.fetching.fetch_plan import WINDOW_BYTES
+from meshpacs.mesh.fetching.manifest import contents_of
 from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.protocol.messages import LeasedStudy, OfferAnswer, Space
 from meshpacs.mesh.replication.accepted_offers import AcceptedStudy
@@ -297,16 +298,28 @@ class CopyMaker(Component):
         """The state of the study here; None if the offerer had more. Runs in a worker thread.
 
         The lease also covers instances beyond the offer, and offered ones that are inactive
-        versions here.
+        versions here. Another owner's manifest may list instances that are not available to this
+        node. The lease is then for the offered version alone, if its root proves that it is here.
         """
         study = accepted.study
         entries = self._archive.study_entries(study.study_uid)
+        if done.partial:
+            return study if accepted.offerer != self._node and self._has(study, entries) else None
         root = study_root(entries)
         size = sum(entry.size_bytes for entry in entries)
         asked = accepted.offerer in accepted.holders and accepted.offerer not in done.unheard
-        if done.partial or not (asked or root == study.root):
+        if not (asked or root == study.root):
             return None
         return LeasedStudy(study.study_uid, study.origin, root, len(entries), size)
+
+    def _has(self, offered: LeasedStudy, shown: Sequence[InstanceEntry]) -> bool:
+        """Whether an offered version is the shown one, or an owner's that is wholly here."""
+        here = contents_of(shown) | self._archive.versions.inactive(e.sop_uid for e in shown)
+        manifests = self._fetcher.manifests.kept(offered.study_uid, update_own=False)
+        return any(
+            study_root(version) == offered.root and contents_of(version) <= here
+            for version in (shown, *(manifest.entries for manifest in manifests))
+        )
 
     async def _note_failure(self, accepted: AcceptedStudy, fault: MeshError) -> None:
         uid = accepted.study.study_uid
