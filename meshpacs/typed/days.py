@@ -2,6 +2,7 @@
 
 import re
 import unicodedata
+from calendar import monthrange
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date, timedelta
@@ -90,7 +91,7 @@ def read_day(text: str, today: date, *, ahead: bool = False) -> date:
 
 
 def read_age(text: str, today: date) -> int:
-    """Read an age as days: `730`, `730d`, `2y` or a past date with its year.
+    """Read an age as days: `730`, `730d`, `52w`, `18mo`, `2y` or a past date with its year.
 
     Minutes and hours are refused, as `6m` is probably meant to be months.
 
@@ -100,14 +101,19 @@ def read_age(text: str, today: date) -> int:
     written = plain(text).lower()
     if found := re.fullmatch(r"([0-9]{1,9}) ?(?:d|days?|tage?n?|)", written):
         return int(found[1])
-    if found := re.fullmatch(r"([0-9]{1,3}) ?(?:y|yrs?|years?|jahre?n?)", written):
-        day = 28 if (today.month, today.day) == (2, 29) else today.day
-        return (today - today.replace(year=today.year - int(found[1]), day=day)).days
+    if found := re.fullmatch(r"([0-9]{1,4}) ?(?:w|weeks?|wochen?)", written):
+        return 7 * int(found[1])
+    months = r"([0-9]{1,3}) ?(?:mos?|months?|monate?n?|(y|yrs?|years?|jahre?n?))"
+    if found := re.fullmatch(months, written):
+        count = int(found[1]) * (12 if found[2] else 1)
+        year, month = divmod(12 * today.year + today.month - 1 - count, 12)
+        day = min(today.day, monthrange(year, month + 1)[1])
+        return (today - date(year, month + 1, day)).days
     if possible_days(text) and (age := (today - read_day(text, today)).days) >= 0:
         return age
     raise LocalFault(
         "{text!r} is not an age.",
-        "Write it like 730, 730d or 2y, or give a past date such as 2025-01-31.",
+        "Write it like 730d, 52w, 18mo or 2y, or give a past date such as 2025-01-31.",
     ).format(text=text)
 
 

@@ -50,14 +50,16 @@ def test_what_is_not_exactly_one_day_is_refused(text, cause):
     [
         ("0", 0), ("730", 730), ("20250101", 20250101), ("730d", 730), ("30 Tage", 30),
         ("2y", 730), ("3 Years", 1096), ("2026-12-20", 3), ("20.12.26", 3),
+        ("52w", 364), ("2 Wochen", 14), ("18 months", 548), ("18mo", 548), ("12 Monate", 365),
     ],
 )  # fmt: skip
-def test_an_age_is_days_years_or_a_past_date(text, days):
+def test_an_age_is_days_weeks_months_years_or_a_past_date(text, days):
     assert read_age(text, TODAY) == days
 
 
 def test_a_year_before_a_leap_day_is_no_shorter_than_a_year():
     assert read_age("1y", date(2028, 2, 29)) == 366
+    assert read_age("1mo", date(2027, 3, 31)) == 31
 
 
 @pytest.mark.parametrize("text", ["", "6m", "6M", "12h", "-1", "1.5", "1.5y", "today", "1.1.2030"])

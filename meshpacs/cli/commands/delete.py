@@ -31,7 +31,7 @@ EXPIRED_AT_ONCE = 2_800
     "--older-than",
     callback=age,
     metavar="AGE",
-    help="Delete own studies whose date is longer ago: days, such as 730 or 730d, 2y, or a date.",
+    help="Delete own studies whose date is longer ago: 730 or 730d, 52w, 18mo, 2y, or a date.",
 )
 @click.option(
     "--until-free",
