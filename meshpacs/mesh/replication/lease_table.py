@@ -182,10 +182,10 @@ class LeaseTable(CoordinatorLeases, HolderLeases):
             self._update([number])
         return bool(wanted == RESTRICTED and not restricted)
 
-    def absent(self) -> list[str]:
+    def absent(self, *, only_deleted: bool = False) -> list[str]:
         """The own studies whose copy here was deleted or lost."""
-        rows = self._con.execute("SELECT study_uid FROM absent CROSS JOIN studies USING (study)")
-        return [study_uid for (study_uid,) in rows]
+        select = "SELECT study_uid FROM absent CROSS JOIN studies USING (study) WHERE declined >= ?"
+        return [study_uid for (study_uid,) in self._con.execute(select, (only_deleted,))]
 
     def may_be_cached(self, study_uid: str) -> bool:
         """Whether an own study was deleted here, and has enough copies without one here."""

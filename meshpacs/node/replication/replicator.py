@@ -8,7 +8,6 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from math import ceil
 from pathlib import Path
 
 import trio
@@ -20,6 +19,7 @@ from meshpacs.common.instances import study_root
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import counted
 from meshpacs.common.problems import Problem
+from meshpacs.common.quantities import size
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.common.workers import Worker, logged
 from meshpacs.mesh.fetching.bulk_client import Bulk
@@ -435,6 +435,13 @@ class Replicator:
         uids = study_uids or ("",)
         return await parts.store.do(lambda _: [study for uid in uids for study in read(uid)])
 
+    async def deleted_studies(self) -> list[str]:
+        """The own studies that were deleted here, even if cached. A rebuilt index forgets none."""
+        await self.started.wait()
+        if (store := self.store) is None:
+            return []
+        return await store.call(partial(store.table.absent, only_deleted=True))
+
     async def ages(self) -> dict[str, tuple[int, int]]:
         """See `StudyAges.days_and_arrivals`."""
         store = self._working_parts().store
@@ -472,12 +479,12 @@ class Replicator:
         if not sizes:
             return None
         return LocalFault(
-            "This change undoes the deletion of {studies}, which takes up to {size} GB of this "
+            "This change undoes the deletion of {studies}, which takes up to {size} of this "
             "disk: too few other clinics would be allowed to keep copies.",
             "To avoid that, allow at least {clinics} to hold copies.",
         ).format(
             studies=counted(len(sizes), "study", "studies"),
-            size=ceil(sum(sizes.values()) / 10**9),
+            size=size(sum(sizes.values())),
             clinics=counted(store.table.least, "other clinic", "other clinics"),
         )
 
@@ -653,9 +660,9 @@ class Replicator:
                 entry for manifest in self._manifests.kept(study_uid) for entry in manifest.entries
             }:
                 return None  # the owner's offer brings the manifest that lists them again
-            size = sum(entry.size_bytes for entry in entries)
+            total = sum(entry.size_bytes for entry in entries)
             origin = origins[0]
-            return LeasedStudy(study_uid, origin, study_root(entries), len(entries), size)
+            return LeasedStudy(study_uid, origin, study_root(entries), len(entries), total)
 
         def note(copy: LeasedStudy) -> None:
             parts.store.table.hold_copy(copy, (), self._context.clock.wall_s())

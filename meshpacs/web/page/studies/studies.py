@@ -7,6 +7,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 import trio
+from cachetools import LRUCache
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp
@@ -26,6 +27,7 @@ from meshpacs.node.core.routes import SendEvents
 from meshpacs.node.local_ids.id_search import Listed
 from meshpacs.node.local_ids.person_search import PersonSearch, PersonSearches
 from meshpacs.node.outgoing.gate import LinkVisitor
+from meshpacs.node.ownership.own_study_search import OwnStudySearch
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.sorted_page import FoundStudies
 from meshpacs.node.search.study_search import search_all_clinics, search_own_archive
@@ -77,6 +79,11 @@ LAST_LIST = "last"
 
 FORGOTTEN = 410
 """The HTTP status for a forgotten search, after which `studies.js` posts that search again."""
+
+HOLDERS_ANSWERS = "holders"
+"""The name under which a session keeps the answers about deleted studies, for *Ours*."""
+
+KEPT_ANSWERS = 16
 
 MARKED_TOGETHER = 500
 """Studies that are marked with one commit."""
@@ -191,6 +198,21 @@ class Studies(Views):
         searches = PersonSearches(node.id_searches, node.patients, node.local_patients, node.naming)
         return await searches.by_text(typed, listed)
 
+    async def _ours(
+        self, request: Request, typed: PersonSearch, *, anew: bool = False
+    ) -> OwnStudySearch:
+        """The search for *Ours*. Only loading the view asks the same holders `anew`."""
+        node = self._node
+        session = caller_of(request).session
+        kept = session.kept(HOLDERS_ANSWERS) if session and not anew else None
+        answers = kept if isinstance(kept, LRUCache) else LRUCache(KEPT_ANSWERS)
+        if session:
+            session.keep(answers, HOLDERS_ANSWERS)
+        deleted = await node.copies.deleted_studies()
+        return OwnStudySearch(
+            node.finder, typed, deleted, node.note_exchange.store.table.revision, answers
+        )
+
     async def _own_studies(self, search: Search) -> set[str]:
         """The UIDs of this clinic's studies on all pages of a list."""
         states = await ReportStates.read(self._node, self._node.reports, search.filters.report)
@@ -259,9 +281,12 @@ class Studies(Views):
         states = await ReportStates.read(node, node.reports, search.filters.report)
         strangers = 0
         lacks_own_study = False
+        is_over = search.filters.here
         if fault is None:
             typed = await self._prepared(search, states, ours=search.filters.ours)
             found = await search_own_archive(node.finder, typed, search.order)
+            if search.filters.ours:
+                is_over = not await (await self._ours(request, typed, anew=True)).needs_members()
             strangers = len(typed.strangers)
             lacks_own_study = await typed.by_id.lacks_own_study()
         if addressed:
@@ -290,9 +315,7 @@ class Studies(Views):
             has_issuer=bool(node.patients.own_issuer),
             strangers=strangers,
             lacks_own_study=lacks_own_study,
-            **await self._listed(
-                texts_of(request), search, found, states, over=search.filters.here
-            ),
+            **await self._listed(texts_of(request), search, found, states, over=is_over),
         )
 
     @get("/studies/found")
@@ -311,7 +334,8 @@ class Studies(Views):
             restricted = await self._node.gate.withheld(LinkVisitor())
 
             async def show(found: FoundStudies) -> None:
-                found = await states.confirmed(found, restricted)
+                if not search.filters.ours:
+                    found = await states.confirmed(found, restricted)
                 listed = await self._listed(
                     texts_of(request), search, found, states, over=found.ended
                 )
@@ -326,7 +350,9 @@ class Studies(Views):
                     {"event": "found" if found.ended else "progress", "seen": str(seen), **parts}
                 )
 
-            if search.filters.here:
+            if search.filters.ours:
+                await show(await (await self._ours(request, typed)).page(search.order))
+            elif search.filters.here:
                 await show(await search_own_archive(finder, typed, search.order))
             else:
                 await search_all_clinics(finder, typed, show, search.order, search.pages)
@@ -348,7 +374,7 @@ class Studies(Views):
         uid = ""
         missing = dict[NodeId, MemberAnswer]()
         for after in (*(position_of(match.record, search.order) for match in here[:1]), None):
-            uid, gaps = await self._first_unread(unread, after)
+            uid, gaps = await self._first_unread(request, unread, after)
             missing |= {member.node: member for member in gaps}
             if uid:
                 break
@@ -365,7 +391,7 @@ class Studies(Views):
         return redirect(request, f"/studies{suffix}")
 
     async def _first_unread(
-        self, search: Search, after: Position | None
+        self, request: Request, search: Search, after: Position | None
     ) -> tuple[str, list[MemberAnswer]]:
         """The UID of a search's first unread study after a position; empty if there is none.
 
@@ -385,7 +411,9 @@ class Studies(Views):
 
         for _ in range(NEXT_PAGES):
             order = replace(search.order, after=found.next)
-            if search.filters.here:
+            if search.filters.ours:
+                found = await (await self._ours(request, typed)).page(order)
+            elif search.filters.here:
                 found = await search_own_archive(node.finder, typed, order)
             else:
                 await search_all_clinics(node.finder, typed, keep, order, passed)
