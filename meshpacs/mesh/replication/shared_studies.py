@@ -162,6 +162,10 @@ class SharedStudies:
             pass
         return self._totals.all()
 
+    def of_study(self, number: int) -> Total | None:
+        """See `LeaseTotals.of_study`."""
+        return self._totals.of_study(number)
+
     def newest(self, totals: Collection[Total], most: int) -> list[tuple[str, Total]]:
         """See `LeaseTotals.newest`."""
         return self._totals.newest(totals, most)

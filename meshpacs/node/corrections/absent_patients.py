@@ -64,8 +64,7 @@ class AbsentPatients(Component):
 
     async def _keep_filled(self) -> object:
         await self.refill()
-        may_come = await self._context.executor.read(self._context.archive.manifests.may_be_lost)
-        return RETRY if self._lacks_records or may_come else None
+        return RETRY if self._lacks_records else None
 
     def _write_own_versions(self, studies: Iterable[AbsentStudy]) -> None:
         """Record the holders' rows, except those that may show another owner's patient."""

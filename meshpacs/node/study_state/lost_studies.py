@@ -27,7 +27,21 @@ def still_lost(context: NodeContext, notes: NoteStore, unkept: Collection[str]) 
     """
     absent = context.archive.absent_studies(unkept) if unkept else ()
     return tuple(
-        uid for uid in absent if not (_is_erased(notes, uid) or hidden_at(context, notes, uid))
+        uid
+        for uid in absent
+        if not (_is_erased(notes, uid) or hidden_at(context, notes, uid))
+        and not _awaits_holders(context, notes, uid)
+    )
+
+
+def _awaits_holders(context: NodeContext, store: NoteStore, study_uid: str) -> bool:
+    """Whether a study was deleted here and restricted, and a member has yet to hide its copy."""
+    notes = store.table.notes
+    return any(
+        notes.receipt(restriction, member) is None
+        for restriction in notes.restrictions(store.digest(study_uid))
+        if context.archive.absent.of(study_uid)
+        for member in context.other_archives()
     )
 
 

@@ -4,6 +4,8 @@ Without them other members cannot fetch this node's copies. Every member is aske
 have deleted a study and kept its manifest. This node lists a study without any origin as its own
 only when all have answered. Otherwise it would become a second owner, and the first could not erase
 the study.
+
+The record has no manifests of own studies that were deleted here. The lease table names those.
 """
 
 from collections.abc import AsyncGenerator, Sequence
@@ -21,10 +23,8 @@ from meshpacs.mesh.fetching.bulk_client import BulkClient
 from meshpacs.mesh.fetching.fetch_services import FetchServices
 from meshpacs.mesh.fetching.manifest import StudyManifests
 from meshpacs.mesh.transport.link import Link
-from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
-from meshpacs.node.erasure.erasures import Erasures
-from meshpacs.node.signed_notes.exchange import NoteExchange
+from meshpacs.node.service import NodeService
 
 BATCH = 32
 """Studies in one request."""
@@ -33,22 +33,17 @@ RETRY_S = Backoff(2.0, 600.0)
 """Seconds until members that did not answer are asked again."""
 
 
-def manifest_worker(
-    context: NodeContext, services: FetchServices, exchange: NoteExchange, erasures: Erasures
-) -> Worker:
+def manifest_worker(node: NodeService) -> Worker:
     """The worker that gets all manifests back from the members, if the index was rebuilt."""
-    step = partial(_recover, context, services, exchange, erasures, set())
+    step = partial(_recover, node, set())
     return Worker("manifest_recovery", step, UNTIL_WOKEN, retry_s=RETRY_S)
 
 
-async def _recover(
-    context: NodeContext,
-    services: FetchServices,
-    exchange: NoteExchange,
-    erasures: Erasures,
-    asked: set[NodeId],
-) -> object:
+async def _recover(service: NodeService, asked: set[NodeId]) -> object:
     """Ask the members that are not in `asked` yet, and add those that answer."""
+    context = service.context
+    services = service.fetch_services
+    erasures = service.erasures
     archive = context.archive
     executor = context.executor
     if not await executor.read(archive.manifests.may_be_lost):
@@ -60,14 +55,15 @@ async def _recover(
         if member.answers and node != context.node
     ]
     nodes = set(members) - asked
-    ask = partial(_ask, services, studies)
+    ask = partial(_ask, services, sorted({*studies, *await service.copies.deleted_studies()}))
     found = await ask_members(
         context.connections, nodes, ask, inf, "manifests_not_received", is_large=True
     )
     if answered := {node for node in nodes if found[node] is not NoAnswer.SILENT}:
         asked |= answered
         await erasures.erased_copies.apply()  # some have waited for manifests
-    if asked >= set(members) and exchange.is_current:
+        service.absent_patients.worker.wake()
+    if asked >= set(members) and service.note_exchange.is_current:
         for study in studies:
             if not erasures.is_erased(study):  # one by one, so that a stop need not wait long
                 await executor.write(services.manifest_store.own.list_held, study)

@@ -31,9 +31,5 @@ def set_up(node: NodeService) -> tuple[ImageRepair, Scrubbing, OwnStudies]:
     context.checks.add(
         own_studies.problems, kind=ProblemKind.RESTORE, before=node.absences.forecast
     )
-    node.hooks.workers += (
-        scrubbing.worker,
-        repair.worker,
-        manifest_worker(context, services, node.note_exchange, node.erasures),
-    )
+    node.hooks.workers += scrubbing.worker, repair.worker, manifest_worker(node)
     return repair, scrubbing, own_studies

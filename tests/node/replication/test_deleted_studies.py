@@ -1,16 +1,20 @@
 """Replication says truly where a study is that its owner has deleted to make room."""
 
+import re
 from functools import partial
 
 import pytest
 import trio
 
 from meshpacs.cli.commands.backup import _backup_lines
+from meshpacs.dataset.attributes import PATIENT_ID, Level
 from meshpacs.node.replication.link_pool import Requests
 from meshpacs.operation.backup.backup import back_up
+from meshpacs.query.query import Query
 from tests import waiting
 from tests.features.export.test_archive_export import image, take_in
 from tests.node.whole_nodes import local_mesh
+from tests.operation.repair.test_manifest_recovery import lose_index
 from tests.web.page.browser import Browser
 
 pytestmark = pytest.mark.expensive
@@ -157,7 +161,9 @@ async def test_copies_at_barred_clinics_exist_while_the_deleted_studies_come_bac
     nord, sued, west = with_room
     copies = nord.service.copies
     assert not await copies.warn_of_holders([sued.context.node, west.context.node])
-    assert "2 studies" in (await copies.warn_of_holders([sued.context.node])).what
+    assert re.search(
+        r"2 studies.* up to [\d.]+ k?B ", (await copies.warn_of_holders([sued.context.node])).what
+    )
     await nord.service.change_settings({"copies.members": ()})
     for _ in range(60):
         await trio.sleep(0.5)
@@ -177,3 +183,54 @@ async def test_the_page_warns_before_a_change_of_holders_brings_studies_back(wit
     assert not nord.context.config.config.readers_blocked
     await browser.post("/settings/readers", change | {"anyway": "on"})
     await until(lambda: here(nord) == [*DELETED, KEPT])
+
+
+async def test_a_rebuilt_index_gets_the_records_back_from_the_first_holder_that_returns(with_room):
+    nord, sued, west = with_room
+    await sued.stop()
+    await west.stop()
+    await lose_index(nord, with_record=False)
+    await trio.sleep(20)
+    await sued.start()
+    await until(lambda: sorted(nord.context.archive.absent.study_uids()) == [*DELETED])
+    assert await nord.service.absent_studies.uids() == [*DELETED]
+    await west.start()
+    await until(lambda: not nord.context.archive.manifests.may_be_lost())
+    await until_view(nord, studies=3, owed=0, lost=0)
+    assert here(nord) == [KEPT]
+
+
+async def test_a_study_that_leaves_the_cache_gets_its_record_even_after_a_rebuilt_index(with_room):
+    nord, *_ = with_room
+    await nord.fetch(FIRST)
+    await until_cached(nord, 1)
+    nord.context.archive.absent.replace({FIRST: []})
+    await nord.service.change_settings({"copies.cache_gib": 0.0})
+    await trio.sleep(100)
+    await until(lambda: here(nord) == [KEPT])
+    assert nord.context.archive.absent.of(FIRST)
+
+
+async def test_a_study_in_the_cache_is_not_out_of_reach(with_room):
+    nord, sued, west = with_room
+    await nord.fetch(SECOND)
+    await until_cached(nord, 1)
+    await sued.stop()
+    await west.stop()
+    await trio.sleep(60)
+    view = await nord.service.copies.overview(range(1))
+    assert (view.out_of_reach, [one.study_uid for one in view.at_risk]) == (1, [FIRST])
+
+
+async def test_a_restriction_while_the_holders_are_off_loses_no_study(with_room):
+    nord, sued, west = with_room
+    await sued.stop()
+    await west.stop()
+    (record,) = nord.context.archive.absent.of(FIRST)
+    await nord.service.restrictions.restrict(record[PATIENT_ID][0])
+    await until(lambda: nord.service.ownership.has_restricted(FIRST))
+    await trio.sleep(30)
+    assert (await nord.service.copies.overview()).lost == 0
+    assert await nord.service.finder.count_lost(Query(Level.STUDY)) == 0
+    await sued.start()
+    await until(lambda: FIRST in here(nord))
