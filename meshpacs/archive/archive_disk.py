@@ -20,6 +20,10 @@ class ArchiveDisk(Component):
         with disk_faults(self._storage.blobs.folder):
             return self._storage.blobs.space.free_bytes()
 
+    def total_bytes(self) -> int:
+        with disk_faults(self._storage.blobs.folder):
+            return self._storage.blobs.space.total_bytes()
+
     def used_bytes(self) -> int:
         with disk_faults(self._storage.blobs.folder):
             return self._storage.blobs.space.used_bytes()

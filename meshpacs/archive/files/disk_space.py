@@ -43,6 +43,10 @@ class DiskSpace:
         """Free space on the disk of the images."""
         return shutil.disk_usage(self._images).free
 
+    def total_bytes(self) -> int:
+        """The size of the disk of the images."""
+        return shutil.disk_usage(self._images).total
+
     def used_bytes(self) -> int:
         """Space that all files take on the disk of the images."""
         return shutil.disk_usage(self._images).used

@@ -1,5 +1,6 @@
 """`change_settings`: changes values in `config.toml`, and keeps its comments and order."""
 
+import shutil
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -8,6 +9,7 @@ from meshpacs.common.disk import disk_faults, locked, write_durably
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import NodeId
 from meshpacs.common.phrases import phrase
+from meshpacs.common.quantities import size
 from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs.node.core import config_file
 from meshpacs.node.core.config import DEFAULTS, SETTINGS, Config, Value, see_example, shown_value
@@ -74,6 +76,8 @@ def change_settings(
                 "No GDT device is named, so the node would take other equipment's requests, too.",
                 see_example("gdt.devices"),
             )
+        if "archive.delete_until_free_gb" in changes:
+            _check_free_space(Home(file.parent), config)
         if prepare is not None:
             prepare(config)
         if changes:
@@ -86,6 +90,16 @@ def change_settings(
         written = config_file.toml_value(config_file.with_names(shown, names))
         record_change(file.parent, f"setting {key} = {written}")
     return tuple(changes)
+
+
+def _check_free_space(home: Home, config: Config) -> None:
+    """Refuse to keep more free than the disk has: that would delete every study."""
+    with suppress(OSError):  # the disk is not mounted; the node then applies no such value
+        total = shutil.disk_usage(home.folder_id(config.images).images.root).total
+        if config.delete_until_free_gb * 10**9 >= total:
+            raise LocalFault(
+                "The whole disk has only {size}.", "Choose less for archive.delete_until_free_gb."
+            ).format(size=size(total))
 
 
 def _note_vital_settings(file: Path, config: Config) -> None:

@@ -105,10 +105,15 @@ class BackgroundDeletion(Component):
         """How much less is free than the setting asks for."""
         context = self._context
         free_gb = context.config.config.delete_until_free_gb
-        if not free_gb or context.archive.s3.is_on:
+        if not free_gb or context.archive.s3.is_on or await self._exceeds_disk():
             return 0
         free_bytes = await context.executor.read(context.archive.disk.free_bytes)
         return max(0, round(free_gb * 10**9) - free_bytes)
+
+    async def _exceeds_disk(self) -> bool:
+        """Whether the setting is impossible, as after an edit of the file or a move of the home."""
+        total_bytes = await self._context.executor.read(self._context.archive.disk.total_bytes)
+        return self._context.config.config.delete_until_free_gb * 10**9 >= total_bytes
 
     async def _finish_request(self) -> int:
         """Delete the confirmed studies that have their copies, and return their number."""
@@ -190,7 +195,7 @@ class BackgroundDeletion(Component):
             return []
         free_bytes = round(config.delete_until_free_gb * 10**9)
         what = phrase("Deleting old studies cannot keep {size} free.", size=size(free_bytes))
-        if obstacle := self._obstacle(free_bytes):
+        if obstacle := await self._obstacle(free_bytes):
             return [Problem(Health.DEGRADED, what, obstacle)]
         run = self._by_setting
         lacking_bytes = min(await self._missing_bytes(), run.view.lacking_bytes if run else 0)
@@ -207,13 +212,15 @@ class BackgroundDeletion(Component):
         what = joined(what, lacking, *naming("No answer from {names}.", absent))
         return [Problem(Health.FINE if is_harmless else Health.DEGRADED, what, remedy)]
 
-    def _obstacle(self, free_bytes: int) -> str:
+    async def _obstacle(self, free_bytes: int) -> str:
         """The remedy if another setting makes this one useless."""
         context = self._context
         if context.archive.s3.is_on:
             return phrase("The images are in an S3 bucket: set archive.delete_until_free_gb to 0.")
         if context.config.config.copies_least < LEAST_HOLDERS:
             return phrase("Two other clinics must keep each study: set copies.least to 2 or more.")
+        if await self._exceeds_disk():
+            return phrase("Choose less for archive.delete_until_free_gb.")
         if free_bytes <= context.archive.disk.keep_free_bytes:
             return phrase("Images are refused before that: raise archive.delete_until_free_gb.")
         return ""

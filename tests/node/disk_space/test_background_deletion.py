@@ -5,9 +5,11 @@ import shutil
 import pytest
 import trio
 
+from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import DAY_S
 from meshpacs.common.limits import MIB
 from meshpacs.common.problems import Health
+from meshpacs.common.structs import replace
 from meshpacs.node.disk_space.old_studies import AgeOrSize
 from meshpacs.node.restored.wait_file import HeardMembers
 from tests.features.export.test_archive_export import take_in
@@ -18,6 +20,12 @@ from tests.web.page.browser import Browser
 pytestmark = pytest.mark.expensive
 
 SETTING = "archive.delete_until_free_gb"
+
+
+@pytest.fixture(autouse=True)
+def _disk_of_100_gb(monkeypatch):
+    usage = shutil.disk_usage
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage(path)._replace(total=10**11))
 
 
 @pytest.fixture
@@ -203,6 +211,28 @@ async def test_health_says_that_a_guard_keeps_the_setting_from_making_room(
     ((level, what),) = await findings(nord)
     assert (level, here(nord)) == (Health.DEGRADED, [1, 2, 3])
     assert "cannot keep 10.0 GB free" in what
+    browser = Browser(nord.service, nord.home.folder)
+    await browser.sign_in()
+    assert "cannot keep 10.0 GB free" in (await browser.get("/settings/disk")).body.decode()
+
+
+async def test_more_than_the_whole_disk_is_refused_and_deletes_nothing(clinics):
+    nord = clinics[0]
+    with pytest.raises(LocalFault, match="whole disk has only 100 GB"):
+        await nord.service.change_settings({SETTING: 200.0})
+    browser = Browser(nord.service, nord.home.folder)
+    await browser.sign_in()
+    refused = await browser.post("/settings/disk/automatic", {"always_free": "200 GB"})
+    assert "whole disk has only 100 GB" in refused.body.decode()
+    config = nord.context.config
+    assert config.config.delete_until_free_gb == 0
+    config.config = replace(
+        config.config, delete_until_free_gb=100_000
+    )  # as by an edit of the file
+    await trio.sleep(120)
+    ((level, what),) = await findings(nord)
+    assert (level, here(nord)) == (Health.DEGRADED, [1, 2, 3])
+    assert what in (await browser.get("/settings/disk")).body.decode()
 
 
 async def test_the_archive_is_not_listed_while_enough_is_free(clinics, monkeypatch):

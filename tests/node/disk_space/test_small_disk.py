@@ -1,4 +1,4 @@
-"""A node whose disk has room for a tenth of its studies keeps receiving, by a repeated `delete`."""
+"""A node whose disk has room for a tenth of its studies keeps receiving, without any command."""
 
 import os
 import shutil
@@ -22,6 +22,7 @@ AT_ONCE = 42
 STUDY_BYTES = 4 * MIB
 DATABASES_BYTES = 32 * MIB
 KEPT_BYTES = KEEP_FREE_BYTES + LOW_DISK_BYTES
+FREE_GB = round((KEPT_BYTES + (AT_ONCE + 2) * STUDY_BYTES) / 1e9, 2)
 
 
 @pytest.fixture
@@ -43,16 +44,12 @@ def clinics(tmp_path):
         pytest.skip(str(reason))
 
 
-def make_room(node):
-    """Repeat the command until the next studies fit. Returns how many it has deleted."""
-    free_gb = f"{(KEPT_BYTES + (AT_ONCE + 5) * STUDY_BYTES) / 1e9:.2f}"
-    deleted = 0
-    while True:
-        view = node.run("delete", "--until-free", free_gb, "--yes", codes=(0, 1))
-        deleted += view["studies"]
-        if not view["waiting"] and not view["lacking_bytes"]:
-            return deleted
-        wait_for_copies(node)
+def wait_for_room(node):
+    """Wait until the setting has made room for the next studies."""
+    deadline = time.monotonic() + 120
+    while shutil.disk_usage(node.home).free < FREE_GB * 1e9:
+        assert time.monotonic() < deadline, node.run("health", codes=(0, 1))["troubles"]
+        time.sleep(0.5)
 
 
 def wait_for_copies(node):
@@ -64,7 +61,8 @@ def test_a_disk_with_room_for_50_studies_receives_500(clinics, tmp_path):
     *holders, small = clinics
     uids = [f"1.2.146.{number}" for number in range(STUDIES)]
     batches = [range(STUDIES)[at : at + AT_ONCE] for at in range(0, STUDIES, AT_ONCE)]
-    deleted = most_here = 0
+    small.run("config", "set", f"archive.delete_until_free_gb={FREE_GB}")
+    most_here = 0
     for batch in batches:
         (inbox := tmp_path / "inbox").mkdir()
         for number in batch:
@@ -78,10 +76,12 @@ def test_a_disk_with_room_for_50_studies_receives_500(clinics, tmp_path):
         small.import_files(inbox)
         shutil.rmtree(inbox)
         archive = small.client().get("/v1/status")["archive"]
-        assert (archive["studies"] + deleted, archive["disk"]) == (batch.stop, "fine")
+        assert archive["disk"] == "fine"
         most_here = max(most_here, archive["studies"])
-        deleted += make_room(small)
+        wait_for_room(small)
     wait_for_copies(small)
+    deleted = STUDIES - small.client().get("/v1/status")["archive"]["studies"]
+    assert deleted >= STUDIES - ROOM
     held = sum(holder.run("copies")["held"] for holder in holders)
     assert held >= 2 * deleted + (STUDIES - deleted)
     for uid in uids:
@@ -92,4 +92,3 @@ def test_a_disk_with_room_for_50_studies_receives_500(clinics, tmp_path):
     for uid in uids:
         fetched = small.ask("/v1/fetch", {"study_uid": uid})
         assert (fetched["event"], bool(fetched["partial"])) == ("fetched", False)
-        small.client().post("/v1/delete", {"study_uid": uid, "confirmed": True})
