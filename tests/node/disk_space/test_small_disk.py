@@ -92,3 +92,5 @@ def test_a_disk_with_room_for_50_studies_receives_500(clinics, tmp_path):
     for uid in uids:
         fetched = small.ask("/v1/fetch", {"study_uid": uid})
         assert (fetched["event"], bool(fetched["partial"])) == ("fetched", False)
+        # The cache would keep it for a minute, and a fast host fetches a disk full in less.
+        small.client().post("/v1/delete", {"study_uid": uid, "confirmed": True})
