@@ -289,7 +289,9 @@ def tags(asked: Question) -> list[tuple[int, Value]]:
 
 
 def _shown(level: Level) -> dict[str, str]:
-    return dict.fromkeys((UNIQUE_NAMES[level], "IssuerOfPatientID", *COUNTS[level]), "")
+    """The return keys. Below the patient's level, they ask for the patients of all issuers."""
+    issuers = "" if level is Level.PATIENT else "?*"
+    return dict.fromkeys((UNIQUE_NAMES[level], *COUNTS[level]), "") | {"IssuerOfPatientID": issuers}
 
 
 # ---------------------------------------------------------------- queries for findscu of DCMTK

@@ -70,15 +70,16 @@ async def test_one_patient_id_of_two_people_is_never_mixed(tmp_path: Path) -> No
             assert [event async for event in fetching]
         assert await patients(server) == [anna]
         assert await patients(server, *SOUTH) == [bert]
-        output = await run_dcmtk(
-            "findscu", server, "-S", "-k", "QueryRetrieveLevel=STUDY", "-k", "PatientName", *NUMBER
-        )
-        rows = zip(
-            printed_values(output, "PatientName"),
-            printed_values(output, "IssuerOfPatientID"),
-            strict=True,
-        )
-        assert list(rows) == [anna, bert]
+        studies = "-S", "-k", "QueryRetrieveLevel=STUDY", "-k", "PatientName", *NUMBER
+        for issuer, expected in (("", [anna]), ("?*", [anna, bert])):
+            keys = *studies, "-k", f"IssuerOfPatientID={issuer}"
+            output = await run_dcmtk("findscu", server, *keys)
+            rows = zip(
+                printed_values(output, "PatientName"),
+                printed_values(output, "IssuerOfPatientID"),
+                strict=True,
+            )
+            assert list(rows) == expected
 
 
 @pytest.mark.expensive

@@ -63,10 +63,22 @@ async def test_the_studies_are_fetched_when_their_holder_returns(clinics, text, 
     assert north.context.archive.study_entries("1.2")
 
 
-async def test_nothing_is_fetched_if_a_patient_id_is_two_peoples(clinics, tmp_path):
+async def test_a_stranger_with_the_id_of_our_patient_is_not_fetched(clinics, tmp_path):
     north, south = clinics
     other = EVA | {"PatientName": "Other^Otto"}
     await north.take_in(tmp_path / "more", {"3": file("1.3", "K-8", other)})
+    await north.service.kept_searches.keep("K-8")
+    await south.start()
+    await until(lambda: [state for state, *_ in states(north)] == ["done"])
+    assert not north.context.archive.study_entries("1.2")
+
+
+async def test_nothing_is_fetched_if_a_patient_id_is_two_peoples(clinics, tmp_path):
+    north, south = clinics
+    other = EVA | {"PatientName": "Other^Otto"}
+    await south.start()
+    await south.take_in(tmp_path / "more", {"3": file("1.3", "K-8", other)})
+    await south.stop()
     await north.service.kept_searches.keep("K-8")
     await south.start()
     await until(lambda: states(north) == [("several", (), ())])

@@ -52,9 +52,9 @@ def open_page(chromium: Browser) -> Iterator[Callable[..., Page]]:
     contexts = []
 
     def note_error(said) -> None:
-        # A viewer asks for priors and late images by itself, also just after its session has ended.
+        # A view asks for priors, late images and problems by itself, even as its session ends.
         url = said.location["url"]
-        is_background = url.endswith("/count") or "/timeline/" in url
+        is_background = url.endswith(("/count", "/mesh/troubles")) or "/timeline/" in url
         if said.type == "error" and not (is_background and "401" in said.text):
             errors.append(f"{said.text} at {url}")
 
