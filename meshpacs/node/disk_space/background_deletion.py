@@ -21,6 +21,7 @@ from meshpacs.common.ids import DAY_S
 from meshpacs.common.phrases import counted, joined, naming, phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.quantities import size
+from meshpacs.common.quoting import quote
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
 from meshpacs.node.core.context import NodeContext
@@ -206,8 +207,8 @@ class BackgroundDeletion(Component):
         is_harmless = absent and lacking_bytes < free_bytes / 2
         lacking = phrase("{size} are lacking.", size=size(lacking_bytes))
         remedy = phrase(
-            "`meshpacs delete --until-free {n:g} --preview` says why the other studies stay.",
-            n=config.delete_until_free_gb,
+            "`meshpacs delete --until-free {gb} --preview` says why the other studies stay.",
+            gb=quote(f"{config.delete_until_free_gb:g}"),
         )
         what = joined(what, lacking, *naming("No answer from {names}.", absent))
         return [Problem(Health.FINE if is_harmless else Health.DEGRADED, what, remedy)]

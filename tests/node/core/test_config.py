@@ -158,6 +158,7 @@ def test_every_key_of_the_file_takes_effect():
         shared_for=("Ost",),
         default_charset="ISO_IR 144",
         keep_free_mib=77,
+        delete_until_free_gb=200.0,
         ca="/etc/ssl/clinic-ca.pem",
         check_days=30,
         corrections=CorrectionPolicy.ASK,

@@ -157,6 +157,8 @@ async def test_a_failure_outlasts_a_restart_but_does_not_delay_the_next_attempt(
         (before,) = north.service.backup_schedule.problems()
         (after,) = await problems_after_restart()
         assert (after, after.identity) == (before, before.identity)
+        await north.stop()
         folder.unlink()
-        await north.service.backup_schedule.worker.catch_up()
+        await north.start()
+        await until(lambda: not [*north.service.backup_schedule.problems()])
         assert await problems_after_restart() == []

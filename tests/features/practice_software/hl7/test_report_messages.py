@@ -3,12 +3,11 @@
 import re
 from base64 import encodebytes
 
-import msgspec
 import pytest
 
-from meshpacs.cli.commands.report import _heading
 from meshpacs.features.practice_software.hl7.early_reports import EarlyReports
 from meshpacs.features.practice_software.proposals import confirm
+from meshpacs.features.reports.included import IncludedReports
 from tests.features.practice_software.hl7.messages import ANNA, message, order, result, segment
 from tests.web.page.sample_patients import BELA, browser
 
@@ -98,8 +97,8 @@ async def test_the_document_numbers_decide_what_is_replaced(clinic, messages, ex
         await clinic.accept(message(f"MDM^{event}", ANNA, txa, text, at=at))
     stored = await clinic.node.reports.stored("1.1")
     assert "".join("RAra"[e.is_addendum + 2 * e.is_replaced] for e in stored) == expected
-    headings = map(_heading, msgspec.to_builtins(stored))
-    assert ["Replaced" in each for each in headings] == [*map(str.islower, expected)]
+    warnings = map(IncludedReports(reports=stored).warnings, stored)
+    assert ["Replaced" in str(each) for each in warnings] == [*map(str.islower, expected)]
 
 
 async def test_the_text_and_pdf_of_one_message_do_not_replace_each_other(clinic):
