@@ -356,6 +356,12 @@ def study_days(con: sqlite3.Connection, study_uids: Iterable[str]) -> dict[str, 
     return {uid: con.execute(select, (uid, epoch, DAY_US)).fetchone()[0] for uid in study_uids}
 
 
+def lost_instances(con: sqlite3.Connection, study_uid: str) -> frozenset[str]:
+    """The SOP Instance UIDs of a study's `losses`."""
+    rows = con.execute("SELECT sop_uid FROM losses WHERE study_uid = ?", (study_uid,))
+    return frozenset(uid for (uid,) in rows)
+
+
 def lost_studies(con: sqlite3.Connection, most: int) -> dict[str, Record | None]:
     """The studies with lost instances, each with its attributes if they are known.
 

@@ -114,12 +114,12 @@ def _lines(view: Json) -> Lines:
     for study in view["studies"]:
         patient = person_name(study["patient_name"])
         yield f"Study {study['study_uid']} {patient} {study['description']}"
+    uids = dict.fromkeys(study["study_uid"] for study in view["studies"])
+    hints = [f"With a report or addendum: see `meshpacs report show {uid}`." for uid in uids]
     question: Json = view | {"at_us": view["sent_us"], "reports": ()}
     for message in (question, *view["answers"]):
         yield f"{message['user']}, {clock(message['at_us'])}:"
         yield from (f"  {line}" for line in message["text"].splitlines())
-        yield from listed(
-            [f"Report {uid}: see `meshpacs report show`." for uid in message["reports"]]
-        )
+        yield from listed(hints if message["reports"] else [])
     if view["problem"] or view["is_fetching"]:
         yield view["problem"] or "The images are being fetched."

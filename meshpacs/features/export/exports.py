@@ -66,6 +66,7 @@ class Exports(Component):
             replace(
                 await self._context.executor.read(_readable, study),
                 unheard=await self._reports.update_copy(study.study.uid),
+                lost_reports=await self._reports.lost(study.study.uid),
             )
             for study in selected
         ]
@@ -166,7 +167,8 @@ class Exports(Component):
         unheard = await self._reports.update_copy(study_uid)
         with noted_as("downloaded by a link"):
             selected = await self._open(LinkVisitor(), study_uid, series)
-        return self._medium([replace(selected, unheard=unheard)], ())
+        lost = await self._reports.lost(study_uid)
+        return self._medium([replace(selected, unheard=unheard, lost_reports=lost)], ())
 
     async def _studies_of(self, patient_id: str) -> tuple[list[str], set[str]]:
         """The studies of a patient, and the clinics that may have more."""

@@ -64,6 +64,8 @@ class SelectedStudy(Frozen):
     """Instances that are here, and not among `entries`."""
     unheard: tuple[str, ...] = ()
     """Names of the clinics that may have later reports."""
+    lost_reports: frozenset[str] = frozenset()
+    """See `Reports.lost`."""
 
     @property
     def lacking(self) -> int:
@@ -157,7 +159,7 @@ class Medium:
         self._studies.append(view)
         entries = [instance.entry for instances in all_series for instance in instances]
         included = await self._context.executor.read(included_reports, study, entries)
-        view.included = replace(included, unheard=selected.unheard)
+        view.included = replace(included, unheard=selected.unheard, lost=selected.lost_reports)
         await self._write_key_images(new_file, study, entries, view)
         own = (
             report for report in view.included.reports if report.source is not ReportSource.OTHER

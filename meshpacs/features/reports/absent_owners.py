@@ -1,11 +1,15 @@
 """`AbsentOwners`: says which clinics may have reports of a study that are out of reach.
 
-Only a study's owners store its reports (`submissions.py`), so no other absent clinic counts. An
-owner that has gone silent counts even if its copies answer, since they may be older. One that has
-stopped cleanly does not, if the holders that answer have confirmed all its studies.
+Only a study's owners store its reports (`submissions.py`). An owner that has gone silent counts
+even if its copies answer, since they may be older. One that has stopped cleanly does not, if the
+holders that answer have confirmed all its studies.
+
+A text that was signed while the owner was off waits at the signer's clinic. So a study's *authors*
+count too, unless their absence is covered: the clinics that have signed one of its reports, and
+those that this clinic has asked about it. No other absent clinic counts.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 
 from meshpacs.common.errors import MeshError
@@ -17,6 +21,8 @@ from meshpacs.dataset.attributes import (
     Level,
     stripped_text,
 )
+from meshpacs.features.reports.archived import ArchivedReports
+from meshpacs.features.reports.views import ReportSource, ReportView
 from meshpacs.mesh.fetching.manifest_store import ManifestStore
 from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
@@ -40,38 +46,47 @@ class AbsentOwners(Component):
     _finder: Finder
     _ownership: Ownership
     _manifests: ManifestStore
+    _archived: ArchivedReports
 
     def __post_init__(self) -> None:
         self._context = self._finder.context
+        self.asked: Callable[[str], Iterable[NodeId]] = lambda _: ()
+        """The clinics that may read a study because this one has asked them about it."""
 
-    async def in_result(self, study_uid: str, found: QueryResult) -> tuple[str, ...]:
+    async def in_result(
+        self, study_uid: str, found: QueryResult, reports: Iterable[ReportView]
+    ) -> tuple[str, ...]:
         """The names of the clinics that may have more reports than a query for a study has found.
 
         If no holder names the study's owners, any clinic with a gap may be one.
         """
-        if not (gaps := _with_gap(absent_among(found.report.members if found.report else ()))):
-            return ()
+        members = found.report.members if found.report else ()
+        authors = self._authors(study_uid, reports) & {m.node for m in members if m.is_missing}
+        if not (gaps := _with_gap(absent_among(members))):
+            return self._names(authors)
         context = self._context
         if not (owners := await context.executor.read(self._owners, study_uid)):
             holders = {node for match in found.matches for node in match.holders} - {context.node}
             await ask_manifests(context, self._manifests, study_uid, sorted(holders), own=False)
             owners = await context.executor.read(self._owners, study_uid)
-        return self._names(gaps & owners if owners else gaps)
+        return self._names(authors | (gaps & owners if owners else gaps))
 
     async def ask(self, study_uid: str) -> tuple[str, ...]:
-        """Like `in_result`, for a study that is here. One without other owners needs no query."""
-        if not (others := await self.other_owners(study_uid)):
+        """Like `in_result`, for a study that is here. One without `others` needs no query."""
+        if not (others := await self.others(study_uid)):
             return ()
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),))
         with suppress(MeshError), without_names():
-            return await self.in_result(study_uid, await self._finder.find_quickly(query))
+            found = await self._finder.find_quickly(query)
+            return await self.in_result(study_uid, found, await self._stored(study_uid))
         return others
 
-    async def other_owners(self, study_uid: str) -> tuple[str, ...]:
-        """The names of the other members that own a study, as far as its manifests are here."""
+    async def others(self, study_uid: str) -> tuple[str, ...]:
+        """The names of a study's other owners and authors, as far as this archive knows them."""
         context = self._context
         owners = await context.executor.read(self._owners, study_uid)
-        return self._names(owners.intersection(context.roster.members()) - {context.node})
+        nodes = owners | self._authors(study_uid, await self._stored(study_uid))
+        return self._names(nodes.intersection(context.roster.members()) - {context.node})
 
     async def in_list(self, matches: Collection[Match], absent: Absent) -> set[str]:
         """The UIDs of the studies in a sorted list whose owner may have reports out of reach.
@@ -92,6 +107,18 @@ class AbsentOwners(Component):
         return await self._context.executor.read(
             lambda: set(map(study_uid_of, filter(is_in_gap, unowned)))
         )
+
+    async def _stored(self, study_uid: str) -> list[ReportView]:
+        with suppress(MeshError):  # whoever shows the reports meets the fault, too
+            return await self._archived.of_study(study_uid)
+        return []
+
+    def _authors(self, study_uid: str, reports: Iterable[ReportView]) -> set[NodeId]:
+        """The other clinics at which a signed text about a study is likely to wait, if any does."""
+        context = self._context
+        names = {report.clinic for report in reports if report.source is ReportSource.SIGNED}
+        signers = (node for node in context.roster.members() if context.name_of(node) in names)
+        return {*signers, *self.asked(study_uid)} - {context.node}
 
     def _owners(self, study_uid: str) -> set[NodeId]:
         """A study's owners, without those that have only attached something. For worker threads."""

@@ -48,6 +48,12 @@ class ArchivedReports(Component):
         parts = (*self._ownership.origins(study_uid).values(), here)
         return {entry.sop_uid: entry for part in parts for entry in part}
 
+    def lost(self, study_uid: str) -> frozenset[str]:
+        """See `Reports.lost`. An instance that no manifest lists counts. For worker threads."""
+        uids = self._context.archive.lost_instances(study_uid)
+        entries = self.entries(study_uid).values() if uids else ()
+        return uids - {e.sop_uid for e in entries if e.modality not in REPORT_MODALITIES}
+
     async def add(
         self, report: ReportView, pdf: bytes = b"", lineage: Lineage | None = None
     ) -> tuple[str, bool]:

@@ -35,6 +35,7 @@ _WITHOUT_REPORT = phrase("The text to which this addendum refers is not included
 _CONTINUED = phrase(
     "The study has a later report or addendum that is not included here. Ask the clinic for it."
 )
+_LOST = phrase("A file of this study is damaged or missing. It may be a later report or addendum.")
 
 
 class IncludedReports(Frozen, kw_only=True):
@@ -49,6 +50,8 @@ class IncludedReports(Frozen, kw_only=True):
     """The UIDs of the reports that cover images which the study no longer has."""
     unheard: tuple[str, ...] = ()
     """Names of the clinics that have not answered, and may have later reports."""
+    lost: frozenset[str] = frozenset()
+    """`Reports.lost`. One that another clinic has supplied is also among `reports`."""
     with_replaced_images: frozenset[str] = frozenset()
     """The UIDs of the reports with a key image of which another version has become active."""
     has_no_images: bool = False
@@ -70,6 +73,7 @@ class IncludedReports(Frozen, kw_only=True):
             _WITHOUT_REPORT: report.is_addendum and report.predecessor not in known,
             _CONTINUED: report.uid in self.continued,
             unheard: self.unheard and not report.is_program_result,
+            _LOST: self.lost - known and not report.is_program_result,
             _NO_IMAGES: self.has_no_images and report.status is not ReportStatus.WITHDRAWN,
             _LATE: self.has_late_images and report in last,
         }

@@ -106,7 +106,9 @@ class Reports(Component):
         self._archived = self.submissions.archived
         self.measurements = Measurements(self.store, self._origin, self._erased)
         self._context.events.moved.add(self.measurements.follow_move)
-        self.absent_owners = AbsentOwners(self._finder, self._ownership, self._manifests)
+        self.absent_owners = AbsentOwners(
+            self._finder, self._ownership, self._manifests, self._archived
+        )
         self._signing = trio.Lock()
         self.signed = Listeners[ReportView]()
         """A user of this clinic has signed a report. It is durable, but may be undelivered."""
@@ -116,6 +118,10 @@ class Reports(Component):
     async def stored(self, study_uid: str) -> list[ReportView]:
         """A study's reports in this archive, the oldest first. Nothing is audited."""
         return await self._archived.of_study(study_uid)
+
+    async def lost(self, study_uid: str) -> frozenset[str]:
+        """The UIDs of a study's instances that this archive has lost, and that may be reports."""
+        return await self._context.executor.read(self._archived.lost, study_uid)
 
     async def whole(self, study_uid: str) -> IncludedReports:
         """Like `of_study`, with key images and warnings: for whatever shows a report to a user.
@@ -140,6 +146,7 @@ class Reports(Component):
             reports=reports,
             images=images,
             unheard=found.unheard,
+            lost=await self.lost(study_uid),
             has_no_images=found.has_no_images,
             with_lost_images=with_lost_images(reports, entries.values()),
             with_replaced_images=here.with_replaced_images,
@@ -160,12 +167,12 @@ class Reports(Component):
         return found
 
     async def update_copy(self, study_uid: str) -> tuple[str, ...]:
-        """Fetch the later reports of another clinic's study, for a reader of this archive alone.
+        """Fetch a study's later reports from other clinics, for a reader of this archive alone.
 
         Returns the names of the clinics that may have reports which are still not here, or that
         have yet to store one which was signed here.
         """
-        if not (others := await self.absent_owners.other_owners(study_uid)):
+        if not (others := await self.absent_owners.others(study_uid)):
             return ()
         with suppress(MeshError), without_names():
             try:
@@ -202,7 +209,7 @@ class Reports(Component):
         known = {report.uid for report in reports}
         submitted = [self.submissions.view(row) for row in waiting if row.report.uid not in known]
         modalities = {first_text(match.record, MODALITY) for match in found.matches}
-        absent = await self.absent_owners.in_result(study_uid, found)
+        absent = await self.absent_owners.in_result(study_uid, found, reports)
         return StudyReports(
             reports=reports + submitted,
             unheard=tuple(sorted({*absent, *map(self._context.name_of, failing)})),

@@ -207,12 +207,13 @@ class SharedStudy:
         study = await self._study(request)
         series = _viewing(request).share.series
         unheard = await self._node.reports.update_copy(study.uid)
+        lost = await self._node.reports.lost(study.uid)
 
         def work() -> IncludedReports:
             shared = [
                 entry for entry in study.entries() if not series or entry.series_uid in series
             ]
-            return replace(included_reports(study, shared), unheard=unheard)
+            return replace(included_reports(study, shared), unheard=unheard, lost=lost)
 
         included = await self._node.context.executor.read(work)
         return JSONResponse(for_viewer(texts_of(request), included))

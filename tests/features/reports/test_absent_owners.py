@@ -6,8 +6,13 @@ import zipfile
 
 import pytest
 
+from meshpacs.archive.contents import Contents
+from meshpacs.common.errors import Damaged
 from meshpacs.node.outgoing.metadata import MetadataFinder
+from tests.client.test_node import client_of, command
+from tests.dataset.small_files import stored_file
 from tests.features.export.test_exports import written
+from tests.features.questions.test_questions import reaches
 from tests.features.reports.test_report_states import image, instance, listed
 from tests.node.replication.test_absences import stop_cleanly, three_clinics
 from tests.node.whole_nodes import local_mesh
@@ -19,6 +24,7 @@ pytestmark = pytest.mark.expensive
 
 LATER = "No answer from South. A later report or addendum may exist there."
 NONE = "No answer from South. A report may exist there."
+LOST = "A file of this study is damaged or missing."
 
 
 @pytest.fixture
@@ -147,6 +153,75 @@ async def test_an_owner_that_has_stopped_with_complete_copies_gives_no_warning(m
     found = await north.service.reports.of_study("1.1")
     assert (found.reports, found.unheard) == ([signed], ())
     assert await listed(await browser(north.service, tmp_path / "web")) == {"1.1": "reported"}
+
+
+@pytest.mark.parametrize("role", ["signer", "asked", "no longer asked"])
+async def test_a_silent_clinic_at_which_an_addendum_may_wait_is_named(mesh, tmp_path, role):
+    north = await mesh.founder("North")
+    south = await mesh.member("South", north)
+    await north.take_in(mesh.folder / "in", {"1": image(1)})
+    person = await browser(north.service, tmp_path / "web")
+    first = await sign(south if role == "signer" else north, "Benign.")
+    if role != "signer":
+        question = await north.service.questions.send("South", ("1.1",), "Benign?")
+        await reaches(north, "delivered")
+    if role == "no longer asked":
+        await north.service.questions.withdraw(question.id)
+    assert LATER not in await exported(north)
+    await south.stop()
+    is_named = role != "no longer asked"
+    by_wado = await rendered(north, first, tmp_path / "wado")
+    for text in (*await on_page(person), await exported(north), *by_wado):
+        assert ("Benign." in text, LATER in text) == (True, is_named)
+    assert await north.service.reports.absent_owners.ask("1.1") == ("South",) * is_named
+
+
+async def test_an_asked_signer_whose_absence_is_covered_gives_no_warning(mesh):
+    north, east, south = await three_clinics(mesh)
+    await north.take_in(mesh.folder / "in", {"1": image(1)})
+    await north.service.questions.send("South", ("1.1",), "Benign?")
+    await reaches(south, "delivered")
+    signed = await sign(south, "Benign.")
+    await stop_cleanly(south, north, east)
+    assert (await north.service.reports.whole("1.1")).warnings(signed) == []
+    assert "No answer" not in await exported(north)
+
+
+@pytest.mark.parametrize("is_addendum", [True, False])
+async def test_a_report_warns_of_a_lost_addendum_but_not_of_a_lost_image(
+    mesh, tmp_path, is_addendum
+):
+    north = await mesh.founder("North")
+    await north.take_in(mesh.folder / "in", {"1": image(1)})
+    first, addendum = [await sign(north, text) for text in ("Benign.", "Malignant.")]
+    assert LOST not in await exported(north)
+    entries = north.context.archive.study_entries("1.1")
+    lost = next(
+        e for e in entries if (e.sop_uid == addendum.uid if is_addendum else e.modality != "SR")
+    )
+    stored_file(north.context.archive, lost.root)[0].unlink()
+    if not is_addendum:
+        with pytest.raises(Damaged):
+            Contents(north.context.archive).read_leaf(lost.root, 0, "")
+    await client_of(north)
+    shown = await command(north, "report", "show", "1.1")
+    pages = await on_page(await browser(north.service, tmp_path / "web"))
+    by_wado = await rendered(north, first, tmp_path / "wado")
+    for text in (shown, *pages, *by_wado, await exported(north)):
+        assert ("Benign." in text, LOST in text) == (True, is_addendum)
+
+
+async def test_question_show_gives_the_command_for_an_answer_with_a_report(clinics):
+    north, south, _ = clinics
+    question = await south.service.questions.send("North", ("1.1",), "Benign?")
+    await reaches(north, "delivered")
+    await client_of(north)
+    await north.service.questions.answer(question.id, "Tomorrow.")
+    assert "report show" not in await command(north, "question", "show", question.id)
+    await sign(north, "Benign.")
+    await north.service.questions.answer(question.id, report=True)
+    shown = await command(north, "question", "show", question.id)
+    assert "With a report or addendum: see `meshpacs report show 1.1" in shown
 
 
 async def test_a_viewed_report_stays_available(clinics):

@@ -113,6 +113,7 @@ async def _included(node: Served, study: OpenStudy, entry: InstanceEntry) -> Inc
         return bool(read_reports(document for _, document in found))
 
     unheard: tuple[str, ...] = ()
+    lost = frozenset[str]()
     if isinstance(node, WholeNode) and await trio.to_thread.run_sync(is_report):
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study.uid,)),), order=NEWEST_FIRST)
         with suppress(MeshError):
@@ -121,9 +122,12 @@ async def _included(node: Served, study: OpenStudy, entry: InstanceEntry) -> Inc
             if study.part is None:
                 return whole
         unheard = await node.reports.update_copy(study.uid)
+        lost = await node.reports.lost(study.uid)
     here = await trio.to_thread.run_sync(included_reports, study, [entry])
     # Its images need not be here, so nothing is said about them.
-    return IncludedReports(reports=here.reports, continued=here.continued, unheard=unheard)
+    return IncludedReports(
+        reports=here.reports, continued=here.continued, unheard=unheard, lost=lost
+    )
 
 
 def _choose(request: Request, offered: Sequence[str]) -> tuple[str, bool] | None:

@@ -70,7 +70,7 @@ def for_viewer(texts: Texts, included: IncludedReports) -> Json:
     def describe(report: ReportView) -> Json:
         if not report.is_pdf and report.source is not ReportSource.OTHER:
             return {"html": report_html(texts, included, report)}
-        may_lack = report.uid in included.continued or included.unheard
+        may_lack = report.uid in included.continued or included.unheard or included.lost
         return {"warnings": _warnings(texts, included, report) if may_lack else []}
 
     return {
