@@ -38,6 +38,7 @@ HOOKS = {
     "on_failed_transfer": "PathMonitor.note_failed_transfer",
     "is_clock_wrong": "MemberMonitor.is_own_clock_wrong",
     "lacks_confined": "lacks_confined",
+    "addendum_waits": "Submissions.addendum_waits",
     "asked_about": "Questions.study_uids",
     "serve_viewer": "Viewers.serve",
 }

@@ -5,8 +5,9 @@ even if its copies answer, since they may be older. One that has stopped cleanly
 holders that answer have confirmed all its studies.
 
 A text that was signed while the owner was off waits at the signer's clinic. So a study's *authors*
-count too, unless their absence is covered: the clinics that have signed one of its reports, and
-those that this clinic has asked about it. No other absent clinic counts.
+count too: the clinics that have signed one of its reports, and those that this clinic has asked
+about it. One whose absence is covered counts only if it has stated that some addendum waits there.
+No other absent clinic counts.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -28,6 +29,7 @@ from meshpacs.node.ownership.holder_manifests import ask_manifests
 from meshpacs.node.ownership.ownership import Ownership
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.readers.patient_naming import without_names
+from meshpacs.node.replication.statements import statement_of
 from meshpacs.node.search.finder import Finder
 from meshpacs.query.merge import Match, QueryResult
 from meshpacs.query.query import Absence, MemberAnswer, Query, Status
@@ -61,7 +63,7 @@ class AbsentOwners(Component):
         If no holder names the study's owners, any clinic with a gap may be one.
         """
         members = found.report.members if found.report else ()
-        authors = self._authors(study_uid, reports) & {m.node for m in members if m.is_missing}
+        authors = self._authors(study_uid, reports) & {m.node for m in members if self._hides(m)}
         if not (gaps := _with_gap(absent_among(members))):
             return self._names(authors)
         context = self._context
@@ -119,6 +121,11 @@ class AbsentOwners(Component):
         names = {report.clinic for report in reports if report.source is ReportSource.SIGNED}
         signers = (node for node in context.roster.members() if context.name_of(node) in names)
         return {*signers, *self.asked(study_uid)} - {context.node}
+
+    def _hides(self, member: MemberAnswer) -> bool:
+        """Whether an addendum may wait at a member that does not answer."""
+        stated = statement_of(self._context, member.node) if member.is_covered else None
+        return member.is_missing or bool(stated and stated.addendum_waits)
 
     def _owners(self, study_uid: str) -> set[NodeId]:
         """A study's owners, without those that have only attached something. For worker threads."""

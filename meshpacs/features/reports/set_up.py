@@ -27,6 +27,7 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
     node.decisions.follow(submissions.reconcile, Home.reports)
     node.hooks.open_work.append(partial(store.studies, signed=False))
     node.hooks.open_work.append(partial(store.studies, signed=True))
+    node.hooks.addendum_waits = submissions.addendum_waits
     needs = ReportNeeds(context, node.arrival_gate.orders, node.audit)
     node.hooks.workers += (submissions.worker, needs.worker)
     context.checks.add(

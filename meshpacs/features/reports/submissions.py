@@ -99,6 +99,12 @@ class Submissions(Component):
             signed.report, waits_for=self._context.name_of(owner), is_addendum=is_addendum
         )
 
+    async def addendum_waits(self) -> bool:
+        with suppress(MeshError):  # a damaged store must not prevent a clean stop
+            rows = await self.store.signed()
+            return any(row.report.predecessor and not row.report.refusal for row in rows)
+        return False
+
     async def problems(self) -> Iterable[Problem]:
         refused = {
             self.view(row).waits_for for row in await self.store.signed() if row.report.refusal

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from meshpacs.common.ids import NodeId
-from meshpacs.common.structs import Frozen, replace
+from meshpacs.common.structs import Frozen, OmittedIfNone, replace
 from meshpacs.mesh.protocol.codec import Malformed, unpack
 
 PREFIX_BYTES = 8
@@ -56,6 +56,8 @@ class HolderSets(Frozen):
     partners: tuple[Partner, ...]
     sets: tuple[tuple[int, int], ...]
     """Each set as a bit mask of `partners`, with the rounded number of its studies."""
+    addendum_waits: OmittedIfNone[bool] = None
+    """At a clean stop: whether the node has yet to deliver an addendum to a study's owner."""
 
     def partner(self, node: NodeId) -> Partner | None:
         return next((entry for entry in self.partners if node[:PREFIX_BYTES] == entry.prefix), None)

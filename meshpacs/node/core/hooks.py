@@ -133,6 +133,8 @@ class Hooks(Mutable):
     lacks_confined: Callable[[NodeId], Awaitable[bool]] | None = None
     """Asked before a search counts an absent member as covered by copies: whether that member shows
     this clinic alone a study that is not here."""
+    addendum_waits: Callable[[], Awaitable[bool]] | None = None
+    """Asked for the statement of a clean stop: whether a signed addendum is undelivered."""
 
     # ------------------------------------------------------------ called by features
 

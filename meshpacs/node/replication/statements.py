@@ -7,7 +7,7 @@ import trio
 from meshpacs.common.any_of import AnyOf
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_CONFIRMATIONS, MAX_MONITORED_MEMBERS
-from meshpacs.common.structs import Component
+from meshpacs.common.structs import Component, replace
 from meshpacs.common.workers import Worker
 from meshpacs.mesh.protocol.messages import Confirmation, Confirmations, ConfirmCopies
 from meshpacs.mesh.replication.holder_sets import HolderSets, read_holder_sets
@@ -82,6 +82,8 @@ class Statements(Component):
             store.shared.state, members, made_s,
             stopped=stopped, corrections=corrections, unaccounted=unaccounted,
         )  # fmt: skip
+        if stopped and (waits := self._context.hooks.addendum_waits) and await waits():
+            new = replace(new, addendum_waits=True)
         old = members.get(self._context.node)
         now_s = trio.current_time()
         is_due = old is None or old.is_outdated_by(new, now_s - self._published_s)

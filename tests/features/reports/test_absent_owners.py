@@ -14,8 +14,9 @@ from tests.dataset.small_files import stored_file
 from tests.features.export.test_exports import written
 from tests.features.questions.test_questions import reaches
 from tests.features.reports.test_report_states import image, instance, listed
-from tests.node.replication.test_absences import stop_cleanly, three_clinics
+from tests.node.replication.test_absences import COPYING, absence, stop_cleanly, three_clinics
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.dicomweb.web_client import web_client
 from tests.web.page.sample_patients import browser
 from tests.web.sharing import clinic as links
@@ -42,6 +43,15 @@ async def clinics(mesh):
     await south.take_in(mesh.folder / "in", {"1": image(1)})
     await west.fetch("1.1")
     return north, south, west
+
+
+async def signer_and_owner(mesh):
+    """South keeps no copies for North, so its clean stop is covered whenever it happens."""
+    south = await mesh.founder("South", **COPYING, issuer="S")
+    east = await mesh.member("East", south, **COPYING, issuer="E")
+    north = await mesh.member("North", south, **COPYING, issuer="N", copies_members=("East",))
+    await until(lambda: len(north.service.copies.parts.contacts.online()) == 2)
+    return south, east, north
 
 
 async def sign(node, text, study="1.1"):
@@ -177,7 +187,7 @@ async def test_a_silent_clinic_at_which_an_addendum_may_wait_is_named(mesh, tmp_
 
 
 async def test_an_asked_signer_whose_absence_is_covered_gives_no_warning(mesh):
-    north, east, south = await three_clinics(mesh)
+    south, east, north = await signer_and_owner(mesh)
     await north.take_in(mesh.folder / "in", {"1": image(1)})
     await north.service.questions.send("South", ("1.1",), "Benign?")
     await reaches(south, "delivered")
@@ -185,6 +195,26 @@ async def test_an_asked_signer_whose_absence_is_covered_gives_no_warning(mesh):
     await stop_cleanly(south, north, east)
     assert (await north.service.reports.whole("1.1")).warnings(signed) == []
     assert "No answer" not in await exported(north)
+
+
+@pytest.mark.parametrize("is_addendum", [True, False])
+async def test_a_covered_signer_is_named_if_it_has_stopped_with_an_addendum(mesh, is_addendum):
+    south, east, north = await signer_and_owner(mesh)
+    await north.take_in(mesh.folder / "in", {"1": image(1), "2": image(1, study="1.2")})
+    signed = await sign(south, "Benign.")
+    for study in ("1.1", "1.2"):
+        await south.fetch(study)
+    await stop_cleanly(north, south, east)
+    await sign(south, "Malignant.", "1.1" if is_addendum else "1.2")
+    await stop_cleanly(south, east)
+    await north.start()
+
+    async def is_covered():
+        return (await absence(north))[1].covered
+
+    await until(is_covered)
+    assert (await north.service.reports.whole("1.1")).warnings(signed) == [LATER] * is_addendum
+    assert not (await north.service.reports.whole("1.2")).unheard
 
 
 @pytest.mark.parametrize("is_addendum", [True, False])
