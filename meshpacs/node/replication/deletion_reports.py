@@ -42,7 +42,8 @@ class DeletionReports(Component):
         uids, self._deleted = self._deleted, []
         named = self._store.table.named_holders
         by_holder: dict[NodeId, _Holders] = {}
-        studies = await self._store.do(lambda _: [(uid, named(uid)) for uid in uids])
+        absent = filter(self._store.is_absent, uids)  # a study may be back already
+        studies = await self._store.do(lambda _: [(uid, named(uid)) for uid in absent])
         for uid, holders in studies:
             for holder in holders:
                 by_holder.setdefault(holder, []).append((uid, holders))
