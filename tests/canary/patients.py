@@ -76,7 +76,8 @@ def plant(patient, owner, other):
     other.post("/v1/questions/answer", question=question, text=text)
     for clinic in (owner, other):
         search = json.dumps({"text": f"{patient.name} {patient.born[:4]}-02-03"})
-        clinic.request("POST", "/v1/kept", search, {"Content-Type": "application/json"})
+        if (patient, clinic) != (DELETED, owner):  # a kept search would fetch her study back
+            clinic.request("POST", "/v1/kept", search, {"Content-Type": "application/json"})
         clinic.post(f"/images/{uid}/reports/draft", id="1", editor="1", user="doctor", text=text)
         made = {"id": "1", "image": f"{uid}.1.1", "frame": 1, "kind": "value", "points": [[1, 1]]}
         body = json.dumps({"user": "doctor", "made": [made | {"text": text}]})

@@ -110,9 +110,12 @@ class Canary:
         return ERASED.id.encode() in tables["filed"]
 
     def has_record(self):
-        """Whether North's index has the patient of the study that it has deleted."""
+        """Whether North has the record of the study that it has deleted, and no file of it."""
+        name = DELETED.name.encode()
         tables = dict(places.tables(self.north.home / "archive" / "index.sqlite"))
-        return DELETED.name.encode() in tables["absent_studies"]
+        having = {place for place, data in places.files(self.north) if name in data}
+        stored = {place for place in having if place.startswith("file archive/")}
+        return name in tables["absent_studies"] and stored == {"file archive/index.sqlite"}
 
     def without_patient(self):
         """The files and tables that should follow decisions, but lack the erased patient."""
