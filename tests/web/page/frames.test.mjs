@@ -160,6 +160,19 @@ test("a user links other stacks as they stand", () => {
   assert.equal(links.positionIn(all[2], all[0]), null);
 });
 
+for (const [degrees, isOffered] of [[3, true], [30, true], [150, true], [31, false], [90, false]]) {
+  test(`slices that differ by ${degrees} degrees are linked ${isOffered ? "only by a user" : "by nobody"}`, () => {
+    const angle = (degrees * Math.PI) / 180;
+    const one = picture([0, 0, 1], [0, 5, 10], 0, "1.2");
+    const tilted = picture([0, Math.sin(angle), Math.cos(angle)], [40, 45, 50], 1, "1.2");
+    const links = new ScrollLinks([one, tilted]);
+    assert.deepEqual([links.state([one, tilted]), links.positionIn(tilted, one)], [isOffered ? false : null, null]);
+    links.toggle([one, tilted]);
+    one.frame = one.stack[1];
+    assert.equal(links.positionIn(tilted, one), isOffered ? (degrees < 90 ? 50 : 40) : null);
+  });
+}
+
 test("a linked stack stays in its volume", () => {
   const stack = [1, 2].flatMap((volume) => [0, 5].map((position) => ({ position, names: [["volume", volume]] })));
   assert.equal(indexAt({ stack, frame: stack[3] }, 0), 2);

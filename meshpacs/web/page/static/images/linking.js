@@ -1,12 +1,20 @@
-/** Scrolls the pictures with parallel slices together. */
+/**
+ * Scrolls pictures together.
+ *
+ * Parallel slices in one frame of reference are linked by themselves. A user can also link slices that are
+ * tilted against each other, as a head is in two studies. They then move equally far from the levels shown.
+ */
 
 import { dot, isParallel } from "./planes.js";
+
+/** The cosine of the largest tilt, 30 degrees, with room for rounded orientations. */
+const TILTED = Math.cos((30.1 * Math.PI) / 180);
 
 const hasSlices = ({ series, frame }) => Boolean(frame) && series.normal.length > 0;
 
 /** Whether two pictures can be scrolled together. */
 export const canLink = (one, other) =>
-  one !== other && hasSlices(one) && hasSlices(other) && isParallel(one.series.normal, other.series.normal);
+  one !== other && hasSlices(one) && hasSlices(other) && Math.abs(dot(one.series.normal, other.series.normal)) >= TILTED;
 
 /** The index of the frame that is nearest to a position. Of several volumes, the picture stays in its own. */
 export function indexAt({ stack, frame }, wanted) {
@@ -34,6 +42,7 @@ export class ScrollLinks {
     const sign = Math.sign(dot(moved.series.normal, other.series.normal));
     const [from, to] = [moved, other].map((picture) => this.chosen.anchors[this.#keyOf(picture)]);
     if (from !== undefined && to !== undefined) return to + sign * (moved.frame.position - from);
+    if (!isParallel(moved.series.normal, other.series.normal)) return null;
     // One stack is in two panes to show two of its slices.
     const place = moved.series !== other.series && moved.series.frame_of_reference;
     return place && place === other.series.frame_of_reference ? sign * moved.frame.position : null;
