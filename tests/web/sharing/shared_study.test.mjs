@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import { resolveObjectURL } from "node:buffer";
 import { createHash } from "node:crypto";
 import test from "node:test";
+import { deflateSync } from "node:zlib";
 
 globalThis.navigator ??= {};
 
@@ -13,6 +14,7 @@ const { LeafStore } = await import(new URL("leaf_store.js", folder));
 const { chooseLeaf, Leaves, readContent } = await import(new URL("leaves.js", folder));
 const { limitCandidates, Peers } = await import(new URL("peers.js", folder));
 const { Requests } = await import(new URL("requests.js", folder));
+const { SharedSource } = await import(new URL("source.js", folder));
 
 const settled = () => new Promise((resolve) => setTimeout(resolve, 0));
 
@@ -312,6 +314,12 @@ test("what is looked at interrupts what is loaded ahead, which goes on later", a
   await loading;
   clearInterval(answering);
   assert.deepEqual(asked.slice(4).sort(), [0, 1, 2]);
+});
+
+test("an image's metadata is a promise, also once its whole series is described", async () => {
+  const source = new SharedSource(async () => new Response(deflateSync('1.2.3\t{"a": 1}\n')));
+  await source.describe({ series: "1.2" });
+  assert.deepEqual(await source.metadata({ series: "1.2", uid: "1.2.3" }).catch(() => null), { a: 1 });
 });
 
 // ---------------------------------------------------------------- other browsers

@@ -15,7 +15,7 @@ class Descriptions {
     this.#load = load;
   }
 
-  /** The description of one image. It does not wait for those of others. */
+  /** A promise of the description of one image. It does not wait for those of others. */
   get({ series, uid }) {
     if (!this.#found.has(uid)) {
       const one = async () => {
@@ -46,7 +46,7 @@ class Descriptions {
       const all = async () => {
         for await (const [uid, description] of this.#load(series)) {
           found.push(description);
-          this.#found.set(uid, description);
+          this.#found.set(uid, Promise.resolve(description));
         }
       };
       this.#series.set(series, { found, loading: all().catch(() => {}) }); // images ask on their own
