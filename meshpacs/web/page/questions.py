@@ -38,7 +38,7 @@ class QuestionViews(Views):
 
     @get("/images/{study}/questions", UserRole.STAFF)
     async def beside_images(self, request: Request) -> Response:
-        """The open questions about a study, a part of the viewer that refreshes itself."""
+        """The questions about a study, a part of the viewer that refreshes itself."""
         found = await self._node.questions.about(request.path_params["study"])
         return self._writer.page(request, "study_questions.html", questions=found)
 

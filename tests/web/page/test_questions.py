@@ -30,6 +30,10 @@ async def test_a_question_and_its_answer_on_the_page(tmp_path):
         pages.append(await west.get(path))
         escaped = "&lt;b&gt;Müller&lt;/b&gt; | ^ &amp; ~ \\".encode()
         assert [each.body.count(escaped) for each in pages] == [1, 1, 3]
+        for user in west, sued:  # the study leads to its answered question
+            part = f"/images/{STUDY}/questions"
+            assert part.encode() in (await user.get(f"/images/{STUDY}")).body
+            assert f'{path}">Read the answer'.encode() in (await user.get(part)).body
 
 
 @pytest.mark.expensive
