@@ -402,7 +402,7 @@ def expected_back_s(context: NodeContext, member: Member, absent_hours: int) -> 
     now_s = context.clock.wall_s()
     if member.away_until_s > now_s:
         return min(member.away_until_s, LATEST_S)
-    if absent_hours > LATE_HOURS:
+    if absent_hours > LATE_HOURS or not has_learnt_hours(context, member.node):
         return 0
     attendance = attendance_of(member, absent_hours)
     stated = statement_of(context, member.node)

@@ -6,11 +6,11 @@ import pytest
 import trio
 
 from meshpacs.admin_client.completeness import missing_answer
-from meshpacs.common.ids import SECOND
+from meshpacs.common.ids import HOUR_S, SECOND
 from meshpacs.dataset.attributes import PATIENT_NAME, Level
 from meshpacs.mesh.protocol.messages import ConfirmCopies
 from meshpacs.mesh.replication.holder_sets import HolderSets
-from meshpacs.mesh.replication.presence import ALWAYS, Attendance
+from meshpacs.mesh.replication.presence import ALWAYS, Attendance, hour_of_week
 from meshpacs.node.replication import absences
 from meshpacs.node.replication.attendances import Attendances
 from meshpacs.node.replication.intervals import Intervals
@@ -300,6 +300,17 @@ async def test_a_stop_without_a_holder_does_not_wait_and_says_what_is_left(mesh)
     alone = await mesh.founder("North", **COPYING)
     await alone.take_in(mesh.folder / "in", {"1": study(1)})
     assert await alone.service.clean_stop.finish_copies() == 1
+
+
+async def test_a_new_member_is_not_expected_back_by_hours_that_are_a_guess(mesh, monkeypatch):
+    north = await mesh.founder()
+    south = await mesh.member("South", north)
+    member = north.context.roster.members()[south.context.node]
+    tomorrow = hour_of_week(north.context.clock.wall_s() // HOUR_S + 24)
+    monkeypatch.setattr(absences, "attendance_of", lambda *_: Attendance(1 << tomorrow))
+    assert not absences.expected_back_s(north.context, member, 0)
+    monkeypatch.setattr(absences, "LEARNING_S", 0)
+    assert absences.expected_back_s(north.context, member, 0)
 
 
 async def test_the_forecast_ignores_the_hours_of_new_members(mesh, monkeypatch):
