@@ -44,6 +44,9 @@ _MARKED_DATE = re.compile(
 _ONLY_A_DATE = re.compile(r"\d{4}\D|\D\d{4}| ")
 """Without a space, or four digits and a separator, a date can also be an ID such as 12-11-56."""
 
+_SIX_DIGITS = re.compile(r"^(\d\d)(\d\d)(\d\d)$")
+"""A birth date as `140270`. It counts only beside a name: alone, it is as likely a Patient ID."""
+
 MAX_ID_LETTERS = 7
 """An ID with up to so many letters is searched in each mixture of cases; each letter doubles them.
 
@@ -96,9 +99,12 @@ class TypedSearch(Frozen):
         if any(born == day and is_covered(name, whole_names(typed)) for typed, day in self._named):
             return True
 
+        has_name = not all(map(has_digit, self.words))
+
         def has_word(word: str) -> bool:
+            day = _SIX_DIGITS.sub(r"\1.\2.\3", word) if has_name else word
             return (
-                born in birth_dates(word, self._today)
+                born in birth_dates(day, self._today)
                 or (word == born[:4] and _is_year(word, self._today))
                 or any(_is_one_of(word, numbers))
                 or is_in_name(word, name)

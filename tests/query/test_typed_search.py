@@ -49,6 +49,7 @@ def _found(text, filters=()):
         "2/14/1970", "14.02.70", "14021970", "19700214", "muster 14.02.1970", "4711 14.02.70",
         "Muster 19700214", "14 Feb 1970", "Eva 14. Februar 1970", "Feb 14, 1970", "14.Feb 1970",
         "Eva Muster (*14. Feb. 1970)", "Muster 14 Feb 70", "Eva 1970", "1970 muster eva",
+        "Muster 140270", "140270 eva",
     ],
 )  # fmt: skip
 def test_a_patient_is_found_by_whatever_a_person_knows(text):
@@ -65,8 +66,10 @@ def test_names_and_numbers_may_have_any_form(text, number):
 
 
 @pytest.mark.parametrize(
-    "text", ["471", "Muster 4712", "Eva Nevada", "14.02.1971", "uster", "Eva 1971", "1970"]
-)
+    "text",
+    ["471", "Muster 4712", "Eva Nevada", "14.02.1971", "uster", "Eva 1971", "1970", "140270",
+     "Muster 150270"],
+)  # fmt: skip
 def test_no_other_patient_is_found(text):
     assert _found(text) == []
 
