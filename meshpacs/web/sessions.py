@@ -3,6 +3,7 @@
 Both are in memory only: after a restart of the node users sign in again.
 """
 
+import base64
 import hashlib
 import secrets
 import time
@@ -10,6 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from cachetools import FIFOCache, LRUCache
+from cryptography.fernet import Fernet, InvalidToken
 
 from meshpacs.common.backoff import Backoff
 from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
@@ -21,6 +23,9 @@ IDLE_S = DEFAULTS.web_idle_minutes * 60.0
 
 LONGEST_S = 12 * 3600.0
 """A session ends after this time even if it is in use (NIST SP 800-63B, AAL2)."""
+
+SEALED_S = 7 * 86_400
+"""Seconds for which a sealed value can be read. A browser's history keeps it for longer."""
 
 FREE_ATTEMPTS = 3
 """Wrong passwords in a row without a delay."""
@@ -53,6 +58,21 @@ class Session(Mutable):
     def kept(self, name: str) -> object | None:
         """The value that was remembered under this name; None if it is forgotten."""
         return self._kept.get(name)
+
+    def seal(self, value: bytes) -> str:
+        """Encrypt a value for URLs. Only this user's sessions can read it, also after a restart."""
+        return self._cipher().encrypt(value).decode()
+
+    def unseal(self, sealed: str) -> bytes | None:
+        """The value of `seal`; None if it is too old, or was sealed with other `secrets`."""
+        try:
+            return self._cipher().decrypt(sealed.encode(), SEALED_S)
+        except InvalidToken:
+            return None
+
+    def _cipher(self) -> Fernet:
+        """The key is as secret as the salted hash of the password, which never leaves the home."""
+        return Fernet(base64.urlsafe_b64encode(_digest(f"sealed {self.secrets}")))
 
 
 class Sessions:

@@ -1,7 +1,9 @@
 """Sessions end after idle minutes, and wrong passwords are delayed."""
 
+import time
+
 from meshpacs.common.limits import MAX_KEPT_VALUES, MAX_SESSIONS
-from meshpacs.web.sessions import DELAY_S, FREE_ATTEMPTS, IDLE_S, Sessions, SignInDelays
+from meshpacs.web.sessions import DELAY_S, FREE_ATTEMPTS, IDLE_S, SEALED_S, Sessions, SignInDelays
 
 
 class Clock:
@@ -69,3 +71,17 @@ def test_a_sign_in_replaces_the_browsers_session_and_only_the_same_user_gets_its
     assert sessions.find(second).kept(name) == "a search"
     assert sessions.find(sessions.begin("ben", "x", before=second)).kept(name) is None
     assert sessions.find(first) is sessions.find(second) is None
+
+
+def test_a_sealed_value_is_read_after_a_restart_but_only_by_its_user_and_for_a_week(monkeypatch):
+    def session(user, secrets):
+        sessions = Sessions()
+        return sessions.find(sessions.begin(user, secrets))
+
+    sealed = session("anna", "x").seal(b"Muster")
+    assert session("anna", "x").unseal(sealed) == b"Muster"
+    assert session("ben", "y").unseal(sealed) is None
+    assert [session("anna", "x").unseal(text) for text in ("", "ä", sealed[:-9])] == [None] * 3
+    later = time.time() + SEALED_S + 2
+    monkeypatch.setattr(time, "time", lambda: later)
+    assert session("anna", "x").unseal(sealed) is None

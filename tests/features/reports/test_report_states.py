@@ -10,6 +10,7 @@ import pytest
 from meshpacs.features.reports.versions import Lineage
 from meshpacs.features.reports.views import DraftView, ReportStatus, ReportView
 from meshpacs.node.search import sorted_page
+from meshpacs.web.sessions import Sessions
 from tests.dataset.small_files import instance
 from tests.dicom.scp.dates import today
 from tests.features.reports.test_reports import PDF
@@ -163,21 +164,53 @@ async def test_neither_a_referral_nor_another_clinics_old_study_waits_for_a_repo
     assert [[*await listed(each, "unread")] for each in people] == [["1.1", "1.2"], ["1.1"]]
 
 
-async def test_the_next_study_is_the_following_unread_one_of_the_last_list(two, tmp_path):
+async def reading_list(person, **form):
+    """Search, and return the name that the links to the listed studies carry."""
+    page = await person.get((await person.post("/studies", form)).headers["location"])
+    return re.search('data-reading-list="(.*?)"', page.body.decode())[1]
+
+
+async def sign_and_next(person, viewer):
+    """The address to which *Sign and next* leads from the viewer with this address."""
+    page = (await person.get(viewer)).body.decode()
+    button = re.search('id="report-next".*?data-address="(.*?)"', page)[1]
+    return (await person.get(button)).headers["location"].partition("#")[0]
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_the_next_study_is_the_following_unread_one_of_its_list(two, tmp_path, is_restarted):
     nord, person = two[0], await browser(two[0].service, tmp_path / "web")
     days = {f"1.{n}": image(1, study=f"1.{n}", day=f"2020010{n}") for n in range(2, 6)}
     await send(nord, *days.values())
-    await person.get((await person.post("/studies", {"until": "2020-12-31"})).headers["location"])
+    address = f"/images/1.4?search={await reading_list(person, text='4711', until='2020-12-31')}"
+    await reading_list(person, text="Somebody in another tab")
+    if is_restarted:
+        person.callers.sessions = Sessions()
+        await person.sign_in()
     for signed, following in ("1.4", "1.3"), ("1.3", "1.2"), ("1.2", "1.5"), ("1.5", ""):
         await nord.service.reports.sign(signed, "Normal", signer="Eva")
-        address = (await person.get(f"/images/{signed}/next")).headers["location"]
-        assert address.startswith(f"/images/{following}#" if following else "/studies?")
+        address = await sign_and_next(person, address)
+        assert address.startswith(f"/images/{following}?" if following else "/studies?")
+    assert b'value="2020-12-31"' in (await person.get(address)).body
+
+
+async def test_without_a_list_no_other_clinics_study_is_next(two, tmp_path):
+    (nord, sued), person = two, await browser(two[0].service, tmp_path / "web")
+    await sued.take_in(tmp_path / "other", {"1": image(1, study="1.3")})
+    await nord.service.reports.sign("1.1", "Normal", signer="Eva")
+    assert "/images/1.3" in await sign_and_next(
+        person, f"/images/1.1?search={await reading_list(person)}"
+    )
+    for viewer, status in ("/images/1.1", 200), ("/images/1.1?search=forgotten", 410):
+        address = await sign_and_next(person, viewer)
+        assert address.startswith("/studies?")
+        assert (await person.get(address)).status == status
 
 
 async def after_signing(node, person, study):
     """The path that *Sign and next* opens, and the reasons why it may have skipped studies."""
     await node.service.reports.sign(study, "Normal", signer="Eva")
-    address = (await person.get(f"/images/{study}/next")).headers["location"].partition("#")[0]
+    address = await sign_and_next(person, f"/images/{study}?search={await reading_list(person)}")
     page = (await person.get(address)).body.decode()
     return address.partition("?")[0], "".join(re.findall("been skipped.</b> <span>(.*?)<", page))
 

@@ -74,7 +74,8 @@ async def test_deleted_studies_are_listed_and_no_others(ours, monkeypatch, most_
     assert "Only this clinic" not in ours.view + ours.last["state"]
     assert await ours.search(text="7") == await ours.search(text="Mutser") == ["1.3", "1.2"]
     assert (await ours.search(report="unread"))[0] == "1.3"
-    assert "/images/1.3" in (await ours.user.get("/images/1.4/next")).headers["location"]
+    following = await ours.user.get(ours.address.replace("/studies", "/images/1.4/next"))
+    assert "/images/1.3" in following.headers["location"]
     monkeypatch.setattr(study_filters, "PAGE_ROWS", 2)
     assert await ours.search() == ["1.3", "1.4"]
     turn = ours.address.replace("/studies", "/studies/page")

@@ -53,6 +53,11 @@ def test_five_studies_are_read_without_the_list_while_things_happen(clinics, doc
     with page.expect_navigation():
         page.select_option("[name=modality]", "CT")
     page.locator(f"[id='reading-{studies[0].uid}']").click()
+    other_tab = page.context.new_page()
+    other_tab.goto(page.url.partition("/images/")[0] + "/studies")
+    with other_tab.expect_navigation():
+        other_tab.select_option("[name=modality]", "DX")
+    other_tab.close()
 
     def write(study, text):
         page.wait_for_url(f"**/images/{study.uid}*")

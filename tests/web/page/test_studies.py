@@ -41,11 +41,11 @@ def test_a_search_lists_the_studies_of_all_clinics_and_has_no_patient_in_its_add
     _search(page, "anna muster")
     links = page.get_by_role("link", name="Muster, Anna")
     assert links.count() == 2
-    assert {link.get_attribute("href") for link in links.all()} == {
+    assert {link.evaluate("link => link.pathname") for link in links.all()} == {
         f"/images/{uid}" for uid in (HERE, THERE)
     }
     assert re.fullmatch(r"http://[^/]+/studies\?search=[\w-]+", page.url)
-    assert "Muster" not in page.title()
+    assert "muster" not in (page.title() + links.first.get_attribute("href")).lower()
     page.get_by_text("Ours", exact=True).click()
     page.get_by_text("Only this clinic was searched.").wait_for()
     assert links.count() == 1

@@ -24,10 +24,17 @@ search.querySelector(".filters").addEventListener("change", ({ target }) => {
 
 const boxes = () => [...rows.querySelectorAll(".pick input")];
 
+/** Let a study that is opened know its list. The node's rows lack that long name, as they are sent again and again. */
+function addReadingList() {
+  for (const link of rows.querySelectorAll("a[data-prepares], a.reading")) link.search = `search=${table.dataset.readingList}`;
+}
+addReadingList();
+
 /** Update the rows. A tick stays with its study, and ends if that leaves the list. */
 function showRows(html) {
   const picked = pickedStudies();
   update(rows, html);
+  addReadingList();
   for (const box of boxes()) box.checked = picked.includes(box.value);
   if (pickedStudies().length < picked.length) pickedGone.hidden = false;
   updateActions();
@@ -160,7 +167,7 @@ function updateActions() {
   for (const action of actions) action.inert = !picked.length;
   compare.inert = picked.length !== 2;
   const [first, second] = picked.map(encodeURIComponent);
-  compare.href = `${compare.dataset.images}${first}?with=${second}`;
+  compare.href = `${compare.dataset.images}${first}?with=${second}&search=${table.dataset.readingList}`;
   for (const link of selection.querySelectorAll("[data-of-one]")) {
     link.inert = picked.length !== 1;
     link.href = link.dataset.ofOne + first;

@@ -12,6 +12,7 @@ const RETRY_S = 10;
 const timeline = document.querySelector(".timeline");
 const priors = () => viewer.studies.slice(1);
 const query = () => String(new URLSearchParams(priors().map(({ uid }) => ["with", uid])));
+const readingList = String(new URLSearchParams([...new URLSearchParams(location.search)].filter(([name]) => name === "search")));
 const showChecking = () => timeline.replaceChildren(document.querySelector("#checking").content.cloneNode(true));
 const loadInBackground = () => refreshSoon(timeline);
 let loads = 0;
@@ -72,7 +73,9 @@ function change(card, work) {
   work();
   if (!viewer.pictures.some(({ study }) => study)) open(viewer.studies[0].uid, 0);
   if (query() === before) return;
-  history.replaceState(null, "", `${location.pathname}${query() && "?"}${query()}${location.hash}`);
+  const address = new URL(location);
+  address.search = [query(), readingList].filter(Boolean).join("&");
+  history.replaceState(null, "", address);
   const full = document.querySelector("[data-part=full_viewer]");
   if (full) full.search = `StudyInstanceUIDs=${viewer.studies.map(({ uid }) => uid)}`;
   timeline.classList.remove("unfolded");
@@ -80,9 +83,9 @@ function change(card, work) {
   load(card.dataset.uid).catch(loadInBackground);
 }
 
-// A decision about a possible prior loads the page again. The hash keeps the report panel open.
+// A decision about a possible prior loads the page again. It keeps its reading list, and by the hash its report panel.
 timeline.addEventListener("submit", ({ target: form }) => {
-  form.action = new URL(location.hash, form.action);
+  form.action = new URL(`?${readingList}${location.hash}`, form.action);
 });
 
 // Folding may change the height, which an observer must not do in its own frame.

@@ -75,7 +75,10 @@ NEXT_PAGES = 5
 """Pages of a list in which the next unread study is sought."""
 
 LAST_LIST = "last"
-"""The name under which a session keeps its last search. `base.html` links to it."""
+"""The name under which a session keeps its last search. Views without a list link to it."""
+
+OWN_STUDIES = Search(filters=Filters(here=True, ours=True))
+"""The reading list of a study that was not opened from a list."""
 
 FORGOTTEN = 410
 """The HTTP status for a forgotten search, after which `studies.js` posts that search again."""
@@ -291,6 +294,7 @@ class Studies(Views):
             lacks_own_study = await typed.by_id.lacks_own_study()
         if addressed:
             self._note_last(request, search)
+        reading_list = _reading_list(request, search) if caller.session else ""
         usual = sorted(await node.finder.modalities() | self._listed_modalities)
         others = {*MODALITIES, search.filters.modality} - {*usual, X_RAY, ""}
         return self._writer.page(
@@ -308,7 +312,8 @@ class Studies(Views):
             kept_filters=await self._kept_filters(request),
             kept_searches=node.kept_searches.views(caller.name),
             can_keep=search.filters != Filters(),
-            kept=caller.session.keep(search) if caller.session else "",
+            kept=reading_list.partition(".")[0],
+            reading_list=reading_list,
             aes=await self._destinations(request),
             refresh_s=max(REFRESH_S, node.member_count() // 2),
             needs_names=node.naming.is_needed,
@@ -361,13 +366,16 @@ class Studies(Views):
 
     @get("/images/{study}/next")
     async def next_unread(self, request: Request) -> Response:
-        """Open the unread study that follows a study in the user's last list, or else its first.
+        """Open the unread study that follows a study in its reading list, or else the first.
 
         The view that follows names the members whose studies may have been skipped.
         """
         study = check_uid(request.path_params["study"])
         node = self._node
-        search = self._last_search(request)
+        name = request.query_params.get("search", "")
+        search = _kept_search(request, name) if name else OWN_STUDIES
+        if search is None:  # the list says that it has expired
+            return redirect(request, f"/studies?{urlencode({'search': name})}")
         unread = replace(search, filters=replace(search.filters, report=ReportState.UNREAD))
         query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study,)),))
         here = (await node.finder.find_quickly(query, local_only=True)).matches
@@ -385,6 +393,8 @@ class Studies(Views):
             )
             kept["unsearched"] = Unsearched(tuple(reasons))
         names = {key: session_of(caller_of(request)).keep(value) for key, value in kept.items()}
+        if uid and name:
+            names["search"] = name
         suffix = f"?{urlencode(names)}" if names else ""
         if uid:
             return redirect(request, f"/images/{quote(uid, safe='')}{suffix}#report")
@@ -487,10 +497,24 @@ def _show(request: Request, search: Search) -> Response:
     return redirect(request, _path(request, search))
 
 
+def _reading_list(request: Request, search: Search) -> str:
+    """The name of a search that the links to its studies carry, so that it stays with their tab.
+
+    Its second part is the sealed search, without its page. That outlasts the session and a restart,
+    although the node stores nothing, and the address shows no patient to a proxy's log.
+    """
+    session = session_of(caller_of(request))
+    return f"{session.keep(search)}.{session.seal(msgspec.json.encode(replace(search, pages=())))}"
+
+
 def _kept_search(request: Request, name: str) -> Search | None:
     """The search with this name; None if it is forgotten."""
-    session = caller_of(request).session
-    kept = session.kept(name) if session else None
+    if (session := caller_of(request).session) is None:
+        return None
+    key, _, sealed = name.partition(".")
+    kept = session.kept(key)
+    if kept is None and (encoded := session.unseal(sealed)):
+        return msgspec.json.decode(encoded, type=Search)
     return kept if isinstance(kept, Search) else None
 
 

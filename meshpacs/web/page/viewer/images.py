@@ -127,6 +127,7 @@ class Images(Views):
             revision=self._node.revision.now(),
             has_question=self._node.questions.has_about(studies[0]),
             unsearched=unsearched_in(request),
+            reading_list=request.query_params.get("search", ""),
         )
 
     @post("/images/{study}/prepare", effect=Effect.READS)
