@@ -564,6 +564,15 @@ def test_an_owners_reopening_counts_unless_a_co_owner_has_more_documents(cause, 
     assert (match.reported, match.has_late_images) == reading
 
 
+@pytest.mark.parametrize("cause", [Reopening.IMAGE, None])
+def test_an_instance_is_late_if_its_owner_says_so(cause):
+    found = record(StudyInstanceUID="1", SeriesInstanceUID="1.1", SOPInstanceUID="1.1.1")
+    row = Row(found, (state("1", *IMAGES),))
+    rows = {ANNA: (row,), BERT: (Row(found, row.studies, reopened=cause),)}
+    (match,) = merge(Level.IMAGE, rows, {})
+    assert match.has_late_images == bool(cause)
+
+
 @each_pair
 def test_holders_without_a_common_instance_show_two_people_apart(pair):
     rows, holdings = {}, {}

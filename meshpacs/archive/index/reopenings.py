@@ -121,6 +121,16 @@ def reopening_images(con: sqlite3.Connection, study_uid: str) -> Counter[str]:
     return Counter(uid for (uid,) in rows)
 
 
+def reopening_uids(con: sqlite3.Connection, study_uid: str) -> set[str]:
+    """The SOP Instance UIDs of the `reopening_images`."""
+    rows = con.execute(
+        "SELECT sop_uid FROM reopenings CROSS JOIN contents USING (root)"
+        " CROSS JOIN instances USING (content) WHERE study_uid = ? AND cause = ?",
+        (study_uid, Reopening.IMAGE),
+    )
+    return {uid for (uid,) in rows}
+
+
 def restore_reopenings(con: sqlite3.Connection, rows: Iterable[tuple[str, int, bytes]]) -> None:
     """Add recorded rows to a new index."""
     for row in rows:

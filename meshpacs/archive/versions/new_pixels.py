@@ -124,16 +124,16 @@ def _is_lossy_copy(conflict: Conflict, new: Header, differing: Collection[int]) 
     return is_lossy and not _COMPRESSION.isdisjoint(differing)
 
 
-def newer_versions(con: sqlite3.Connection, study_uid: str) -> frozenset[Digest]:
-    """The roots of a study's received images that are active in place of an earlier version."""
+def newer_versions(con: sqlite3.Connection, study_uid: str) -> dict[str, Digest]:
+    """By SOP Instance UID, the roots that are active in place of an earlier version."""
     rows = con.execute(
-        "SELECT root FROM studies CROSS JOIN series USING (study)"
+        "SELECT sop_uid, root FROM studies CROSS JOIN series USING (study)"
         " CROSS JOIN instances i USING (series) CROSS JOIN conflicts c USING (sop_uid)"
         " CROSS JOIN contents k ON k.content = i.content"
-        " WHERE study_uid = ? AND c.own AND i.own AND c.content < i.content",
+        " WHERE study_uid = ? AND c.own = i.own AND c.content < i.content",
         (study_uid,),
     )
-    return frozenset(root for (root,) in rows)
+    return dict(rows)
 
 
 def is_replaced(

@@ -375,12 +375,16 @@ class Reports(Component):
         query = Query(Level.IMAGE, ((STUDY_INSTANCE_UID, (study_uid,)),), STUDY_TAGS)
         async with self._finder.find_pages(query, None, budget_us=PATIENT_WAIT_S * SECOND) as pages:
             instances = await all_matches(pages.next)
+        if any(instance.differing for instance in instances.matches):
+            await self._retrievals.update_versions(study_uid)
         here = await self._finder.list_here(study_uid, STUDY_TAGS)
         correction = await self._context.executor.read(
             self._context.archive.corrections.of, study_uid
         )
         newer = await self._context.executor.read(self._context.archive.versions.newer, study_uid)
-        check_unchanged(digest, instances, here.matches, is_corrected=bool(correction), newer=newer)
+        check_unchanged(
+            digest, instances, here.matches, is_corrected=bool(correction), newer=newer.values()
+        )
         return instances.matches
 
     async def _submitted(self, report: ReportView) -> ReportView:

@@ -49,6 +49,11 @@ def study_digest(instances: Collection[Match], newer: Iterable[Digest] = ()) -> 
     )
 
 
+def versions_digest(newer: Iterable[Digest]) -> str:
+    """The digest of the `newer` roots of `study_digest` alone."""
+    return _digest(newer)
+
+
 def series_and_modalities(instances: Iterable[Match]) -> list[tuple[str, str]]:
     """Matches of instances, as `query/reported_images.py` takes them."""
     records = (instance.record for instance in instances)

@@ -135,6 +135,39 @@ async def test_pixels_that_are_replaced_in_an_open_viewer_are_not_signed_unseen(
     assert (await contents())["late"] == {"1.1.1": 1}
 
 
+async def test_a_clinic_with_a_copy_gets_and_marks_replaced_pixels_before_it_signs(nord, tmp_path):
+    sued = await nord.hl7.mesh.member("Sued", nord)
+    await sued.fetch("1.1")
+    person = await browser(sued.service, tmp_path / "web")
+
+    async def contents():
+        lines = (await person.get("/images/1.1/contents")).lines
+        return [line for line in lines if line["event"] == "contents"][-1]
+
+    seen = await contents()
+    await replace_pixels(nord)
+    assert (await person.get("/images/1.1/count")).json["differing"]
+    with pytest.raises(LocalFault, match="images have changed"):
+        await sign(sued, digest=seen["digest"])
+    assert (await person.get("/images/1.1/count")).json["versions"] != seen["versions"]
+    await sign(sued, digest=(await contents())["digest"])
+    assert "late" not in await contents()
+
+    await replace_pixels(nord, b"\1\1")
+    seen = await contents()
+    (entry,) = nord.context.archive.entries_of("1.1", ["1.1.1.1"])
+    assert (seen["replaced"], seen["late"]) == ({"1.1.1.1": entry.root.hex()}, {"1.1.1": 1})
+
+
+async def test_a_clinic_without_a_copy_marks_the_series_that_has_reopened_a_study(nord, tmp_path):
+    sued = await nord.hl7.mesh.member("Sued", nord)
+    await store(nord, "CT1", image(2))
+    await sign(nord)
+    await replace_pixels(nord)
+    lines = (await (await browser(sued.service, tmp_path)).get("/images/1.1/contents")).lines
+    assert [line for line in lines if line["event"] == "contents"][-1]["late"] == {"1.1.1": 1}
+
+
 @pytest.mark.parametrize("closed", ["reported", None])
 async def test_captures_and_repetitions_reopen_nothing(nord, closed):
     placed = order(pid=PID, obr={18: "A1"})

@@ -29,7 +29,7 @@ def found(*matches):
 @pytest.fixture
 async def browser(tmp_path):
     node = FakeNodeService()
-    node.context = Mock(executor=Mock(read=AsyncMock(return_value=(frozenset(), Counter()))))
+    node.context = Mock(executor=Mock(read=AsyncMock(return_value=({}, Counter()))))
     browser = Browser(node, tmp_path)
     await browser.sign_in()
     return browser

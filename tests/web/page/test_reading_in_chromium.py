@@ -90,6 +90,7 @@ def test_five_studies_are_read_without_the_list_while_things_happen(clinics, doc
     sign()
 
     write(studies[3], "fourth")
+    page.keyboard.press("Escape")
     page.context.clear_cookies()
     measure(page)
     page.get_by_label("Password").press_sequentially(PASSWORD + "\n")
@@ -176,6 +177,55 @@ def test_each_late_still_is_shown_before_a_report_covers_it(clinics, doctor, tmp
 
 
 @pytest.mark.release
+@pytest.mark.parametrize("at", [0, 1], ids=["owner", "copy"])
+def test_an_open_viewer_shows_and_marks_a_replaced_image(clinics, doctor, tmp_path, at):
+    north, study = clinics[0], Study(tmp_path)
+    uid = study.add("CT", **pixels(40))
+    north.import_files(tmp_path)
+    page = doctor(f"/images/{study.uid}", at)
+    grey = """document.querySelector(".picture canvas").getContext("2d")
+        .getImageData(300, 300, 1, 1).data[0]"""
+    page.locator("#report-toggle").click()
+    page.locator("#report-text").fill("Normal")
+    page.get_by_text("Draft saved").wait_for()
+    page.wait_for_function(f"() => {grey} === 40")
+    study.add("CT", **pixels(200), SOPInstanceUID=uid, InstanceNumber=1)
+    north.import_files(tmp_path)
+    north.run("conflicts", study.uid, "--use", "newer")
+    page.wait_for_function(f"() => {grey} === 200")
+    expect(page.locator(".series mark")).to_have_text("New")
+    page.reload()  # the draft is older than the image
+    expect(page.locator(".series mark")).to_have_text("New")
+    page.locator("#report-sign").click()
+    expect(page.locator(".signed-report")).to_have_count(1)
+    expect(page.locator(".series mark")).to_have_count(0)
+
+
+def test_typing_stays_in_the_report_until_escape(clinics, doctor, tmp_path):
+    study = Study(tmp_path)
+    study.stack("CT", range(3))
+    clinics[0].import_files(tmp_path)
+    page = doctor(f"/images/{study.uid}")
+    page.locator("#report-toggle").click()
+    page.locator("#report-text").fill("In")
+    for place, words in (
+        (".picture", " the"),
+        (".series button", " left"),
+        ("[data-mode=pan]", " lung"),
+    ):
+        page.locator(place).click()
+        page.keyboard.type(words)
+    page.locator(".picture").click()
+    page.keyboard.press("End")
+    expect(page.locator("[data-part=place]")).to_contain_text("3 of 3")
+    expect(page.locator(".picture")).not_to_contain_text("Flipped")
+    page.keyboard.press("Escape")
+    expect(page.locator("#report-keys")).to_contain_text("keys control the image")
+    page.keyboard.press("h")
+    expect(page.locator(".picture")).to_contain_text("Flipped")
+    expect(page.locator("#report-text")).to_have_value("In the left lung")
+
+
 def test_a_key_image_keeps_its_look_wherever_its_report_is_shown(clinics, doctor, tmp_path):
     study, values = Study(tmp_path, ReferringPhysicianName="Weber^Jan"), np.full((64, 64), 100)
     values[:4] = 2000
@@ -188,6 +238,7 @@ def test_a_key_image_keeps_its_look_wherever_its_report_is_shown(clinics, doctor
     page.locator("#report-toggle").click()
     page.get_by_role("button", name="Add key image").click()
     page.locator("#report-text").fill("A nodule.")
+    page.keyboard.press("Escape")
     measure(page)
     length = page.locator(".picture .measurements text").text_content()
     page.locator("#report-sign").click()

@@ -96,6 +96,57 @@ def test_two_tabs_and_an_ended_session_lose_no_text(clinics, open_page, study):
     expect(second.locator("#report-text")).to_have_value("left")
 
 
+def test_a_panel_follows_its_draft_and_a_stale_one_cannot_sign(clinics, open_page, study):
+    first, second = (open_page(clinics[0], study, role="staff", refusals=True) for _ in range(2))
+    first.on("dialog", lambda dialog: dialog.accept())
+    first.locator("#report-toggle").click()
+    write(first, "No bleeding.")
+    second.locator("#report-toggle").click()
+    expect(second.locator("#report-text")).to_have_value("No bleeding.")
+
+    def sign_unaware(change):
+        """The first panel learns of the change only after its *Sign*."""
+        first.route("**/reports", lambda _: None)
+        change()
+        with first.expect_response("**/sign") as signing:
+            first.locator("#report-sign").click()
+        assert "Nothing was signed" in signing.value.text()
+        first.unroute("**/reports")
+
+    sign_unaware(lambda: write(second, "Bleeding."))
+    expect(first.locator("#report-text")).to_have_value("Bleeding.")
+    sign_unaware(lambda: (write(second, "Bleeding, left."), write(first, "Bleeding, right.")))
+    expect(first.locator("#report-others")).to_contain_text("Bleeding, left.")
+    first.get_by_role("button", name="Edit this draft").click()
+    first.locator("#report-sign").click()
+    expect(first.locator(".signed-report")).to_contain_text("Bleeding, left.")
+    second.evaluate("dispatchEvent(new Event('focus'))")
+    expect(second.locator("#report-problem")).to_contain_text("signed or discarded elsewhere")
+    expect(second.locator("#report-text")).to_have_value("")
+
+
+def test_a_doctor_is_asked_before_her_text_becomes_an_addendum(clinics, open_page, study):
+    page, asked = open_page(clinics[0], study, role="staff"), []
+    page.on("dialog", lambda dialog: (asked.append(dialog.message), dialog.dismiss()))
+    page.locator("#report-toggle").click()
+    write(page, TEXT)
+    change_user(Home(clinics[1].home).users_file, "administrator", signs_as="Dr. Roth")
+    report = {"study_uid": study.rpartition("/")[2], "text": "Normal", "user": "administrator"}
+    clinics[1].client().post("/v1/reports/sign", report)
+    page.reload()
+    page.locator("#report-sign").click()
+    assert "already reported, by Dr. Roth. Add your text as an addendum" in asked[0]
+    expect(page.locator(".signed-report")).to_have_count(1)
+
+
+def test_the_panel_says_why_there_is_no_study(clinics, open_page):
+    page = open_page(clinics[0], "/images/1.2.3", role="staff", refusals=True)
+    expect(page.locator("[data-part=state]")).to_have_text("No clinic has this study.")
+    page.locator("#report-toggle").click()
+    expect(page.locator("#report-list")).to_have_text("No clinic has this study.")
+    expect(page.locator(".live-notice")).to_have_count(0)
+
+
 def test_an_open_viewer_follows_a_correction_and_an_erasure_elsewhere(clinics, open_page, study):
     page = open_page(clinics[0], study, role="staff", refusals=True)
     asked, uid = [], study.rpartition("/")[2]

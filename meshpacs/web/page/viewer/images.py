@@ -23,6 +23,7 @@ from meshpacs.features.reports.study_digest import (
     PATIENT_TAGS,
     patient_digest,
     study_digest,
+    versions_digest,
 )
 from meshpacs.features.research.datasets.studies import CollectionStudies
 from meshpacs.features.whole_node import WholeNode
@@ -32,7 +33,7 @@ from meshpacs.node.patients.person import patient_id_in
 from meshpacs.node.search.match_pages import all_matches
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
-from meshpacs.query.order import moment_of
+from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import Query
 from meshpacs.query.reported_images import REPORT_MODALITIES, late_images, without_captures
 from meshpacs.web.admin_json import EventStream
@@ -157,13 +158,18 @@ class Images(Views):
         """Return what an open viewer polls to notice late images, and decisions.
 
         `withdrawn` says that images may be gone because of a decision, and not only out of reach.
+        `versions` changes when an image is replaced here, and `differing` when that is still due.
         """
         study = check_uid(request.path_params["study"])
         revision = self._node.revision.now()
         found = await self._find_study(study)
         limits = found.report and found.report.limits
+        context = self._node.context
+        newer = await context.executor.read(context.archive.versions.newer, study)
         document = {
             "count": _count(found),
+            "versions": versions_digest(newer.values()),
+            "differing": any(match.differing for match in found.matches),
             "patient": patient_digest(found.matches),
             "missing": self._missing(found),
             "withdrawn": self._node.erasures.is_erased(study) or bool(limits and limits.blocked_by),
@@ -201,10 +207,7 @@ class Images(Views):
             early = await self._early.take(study)
             result = early or await self._node.retrievals.list_instances(study, RETURNED)
             owners = await self._node.study_states.known_owners(study)
-            archive = self._node.context.archive
-            newer, reopening = await self._node.context.executor.read(
-                lambda: (archive.versions.newer(study), archive.reopening_images(study))
-            )
+            late = Counter[str]()
 
             async def send_annotations(*, here: bool = False) -> None:
                 marks = await self.annotations(texts, study, result, here=here)
@@ -213,12 +216,11 @@ class Images(Views):
 
             async def send_contents() -> None:
                 nonlocal sent
-                if result.matches and (found := self.describe(texts, result, reopening)) != sent:
+                if not result.matches:
+                    return
+                if (found := await self._with_versions(texts, study, result, late)) != sent:
                     await self._begin_viewing(study, found)
-                    digest = study_digest(result.matches, newer)
-                    await send(
-                        {"event": "contents", **found, "digest": digest, **self._owned_by(owners)}
-                    )
+                    await send({"event": "contents", **found, **self._owned_by(owners)})
                     sent = found
                     await send_annotations(here=True)
 
@@ -235,6 +237,14 @@ class Images(Views):
                     result = await self.find(study, {"budget_us": budget_us})
                     is_own = False
                     await send_contents()
+            if owners != {self._node.node}:
+                is_differing = any(match.differing for match in result.matches)
+                with suppress(MeshError):  # *Sign* reports the error
+                    late = await self._late_at_owner(study, result)
+                    if is_differing:
+                        await self._node.retrievals.update_versions(study)
+                if late or is_differing:
+                    await send_contents()
             lacking = await awaited(self._node, study)
             more = self._absence(study, result) | ({"awaited": lacking} if lacking else {})
             await send({"event": "end", "missing": self._missing(result), **more})
@@ -245,6 +255,31 @@ class Images(Views):
                 await send_annotations()
 
         return EventStream(work)
+
+    async def _with_versions(
+        self, texts: Texts, study: str, result: QueryResult, late_at_owner: Counter[str]
+    ) -> Json:
+        """Like `describe`, with the images that were replaced here, and the digest for *Sign*."""
+        archive = self._node.context.archive
+        newer, reopening = await self._node.context.executor.read(
+            lambda: (archive.versions.newer(study), archive.reopening_images(study))
+        )
+        return self.describe(texts, result, reopening | late_at_owner) | {
+            "replaced": {uid: newer[uid].hex() for uid in newer.keys() & map(_uid, result.matches)},
+            "versions": versions_digest(newer.values()),
+            "digest": study_digest(result.matches, newer.values()),
+        }
+
+    async def _late_at_owner(self, study: str, listed: QueryResult) -> Counter[str]:
+        """For each series, how many images have reopened a reported study where they arrived."""
+        if not any(text(match.record, "Modality") in REPORT_MODALITIES for match in listed.matches):
+            return Counter()
+        keys = ((attributes.STUDY_INSTANCE_UID, (study,)),)
+        found = await self._node.finder.find_quickly(Query(Level.STUDY, keys, order=NEWEST_FIRST))
+        if not any(match.has_late_images for match in found.matches):
+            return Counter()
+        late = (match for match in (await self.find(study, {})).matches if match.has_late_images)
+        return Counter(text(match.record, "SeriesInstanceUID") for match in late)
 
     def _owned_by(self, owners: set[NodeId]) -> Json:
         """The part of an event that names a study's owners; empty if they are unknown."""
@@ -277,9 +312,10 @@ class Images(Views):
         blocking = (
             report.limits.blocked_by if report and report.limits and not result.matches else ()
         )
+        silent = {member.node for member in (report.asked if report else ()) if member.is_missing}
         reasons = {
             "lost": any(member.lost for member in (report.members if report else ())),
-            "limited": bool(result.withholding),
+            "limited": bool(set(result.withholding) - silent),
             "erased": is_withdrawn and not erasures.is_restricted(study),
             "restricted": is_withdrawn and erasures.is_restricted(study),
             "blocked_by": clinic_names(self._node, blocking),
@@ -301,7 +337,7 @@ class Images(Views):
     ) -> Json:
         """All series, and the patients that they show: normally one.
 
-        `reopening` counts the late images of each series that this archive has recorded.
+        `reopening` counts the late images of each series that their owner has recorded.
         """
         names = self._node.names()
         people: list[Json] = []

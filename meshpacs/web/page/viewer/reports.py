@@ -1,5 +1,6 @@
 """The reports of a study: the panel beside the viewer, its editor, and the printed letter."""
 
+from collections.abc import Collection
 from functools import partial
 from typing import Annotated, Any
 
@@ -50,6 +51,8 @@ class EditorBody(Frozen):
     revision: int = 0
     seen: tuple[str, ...] = ()
     """The signed reports that the editor's panel shows."""
+    seen_drafts: tuple[int, ...] = ()
+    """The revisions of the user's drafts that the editor's panel shows."""
     digest: str = ""
     """The `study_digest` of the patient and the images that the viewer shows."""
 
@@ -63,13 +66,13 @@ class ReportViews(Views):
         drafts = await self._node.reports.store.drafts(values["study"])
         own = [draft for draft in drafts if user and draft.user == user.name]
         others = sorted({draft.user for draft in drafts if draft not in own})
+        final = [r for r in values["reports"] if r.status.is_final and not r.is_withdrawn]
         document = {
             "html": self._writer.write(request, "report_list.html", others=others, **values),
             **for_viewer(texts_of(request), values["included"]),
             "seen": [report.uid for report in values["reports"]],
-            "is_reported": any(
-                report.status.is_final and not report.is_withdrawn for report in values["reports"]
-            ),
+            "is_reported": bool(final),
+            "reported_by": ", ".join(dict.fromkeys(r.signer or r.clinic for r in final)),
             "drafts": to_json(own),
             "signer": user.signs_as if user and user.may_report else "",
         }
@@ -91,11 +94,9 @@ class ReportViews(Views):
 
     @post("/images/{study}/reports/sign", UserRole.STAFF)
     async def sign(self, request: Request) -> Response:
-        """Sign the text that the user sees.
-
-        Its draft is deleted, unless another tab has changed it.
-        """
+        """Sign the text that the user sees, and delete its draft."""
         draft, body = await self._read(request)
+        await self._check_current(draft, body.seen_drafts)
         if body.awaited is not None and body.awaited < await awaited(self._node, draft.study_uid):
             raise LocalFault(
                 "The modality has just announced further images.", "Wait for them, or sign again."
@@ -130,6 +131,18 @@ class ReportViews(Views):
         values["report_html"] = partial(report_html, texts_of(request), included)
         values["awaited"] = await awaited(self._node, values["study"])
         return self._writer.page(request, "report_letter.html", letterhead=lines, **values)
+
+    async def _check_current(self, draft: DraftView, seen: Collection[int]) -> None:
+        """Refuse an editor whose draft is gone, or that does not show the user's newest texts."""
+        drafts = await self._node.reports.store.drafts(draft.study_uid)
+        own = [stored for stored in drafts if stored.user == draft.user]
+        is_gone = draft.revision and all(stored.id != draft.id for stored in own)
+        elsewhere = {stored.revision for stored in own if stored.editor != draft.editor}
+        if is_gone or not elsewhere <= {draft.revision, *seen}:
+            raise LocalFault(
+                "Your draft was changed in another tab or at another computer. Nothing was signed.",
+                "Check the text, and then sign again.",
+            )
 
     async def _read(self, request: Request) -> tuple[DraftView, EditorBody]:
         """Read the draft in a request, and the whole body.

@@ -61,6 +61,17 @@ export class Frames {
     this.#loadNext();
   }
 
+  /** Forget all that was loaded of some instances, as other versions have replaced them. */
+  drop(uids) {
+    const isDropped = (key) => uids.has(key.split("/")[0]);
+    this.source.drop(uids);
+    for (const key of [...this.#loaded.keys()].filter(isDropped)) {
+      this.#bytes -= this.#loaded.get(key).pixels?.byteLength ?? 0;
+      this.#loaded.delete(key);
+    }
+    for (const [key, request] of this.#running) request.isOutdated ||= isDropped(key);
+  }
+
   /** Whether a frame has arrived, even if there was no memory to keep it. */
   hasArrived(frame) {
     return this.#arrived.has(keyOf(frame));
@@ -103,8 +114,9 @@ export class Frames {
       this.#load(frame, abort.signal)
         .catch((error) => (abort.signal.aborted ? null : this.#failure(frame, error)))
         .then((result) => {
+          const { isOutdated } = this.#running.get(key);
           this.#running.delete(key);
-          if (result) this.#keep(key, result);
+          if (result && !isOutdated) this.#keep(key, result);
           this.#loadNext();
         });
     }

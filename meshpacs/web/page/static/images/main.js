@@ -73,7 +73,8 @@ function announce(text, detail) {
 /** Bring a study up to date with the node's answer `now`; `known` is the previous one. */
 async function update(study, now, known) {
   if (now.count) {
-    const hasChanged = now.count !== known.count || now.patient !== known.patient;
+    const isReplaced = now.versions !== (known.versions ?? now.versions) || (now.differing && !known.differing);
+    const hasChanged = now.count !== known.count || now.patient !== known.patient || isReplaced;
     if (hasChanged) await loadAgain(study, now.withdrawn);
     return hasChanged;
   }
@@ -90,11 +91,11 @@ function showMissing(study, { missing, lost, limited, erased, restricted, blocke
   const clinics = missing.join(", ");
   if (!study.contents) {
     const elsewhere = texts.maybe_elsewhere.replace("{clinics}", clinics);
-    const absent = limited ? texts.not_named : clinics ? elsewhere : texts.nowhere;
+    const absent = [clinics && elsewhere, limited && texts.not_named].filter(Boolean).join(" ") || texts.nowhere;
     const blocked = blocking && texts.blocked.replace("{clinics}", () => blocking.join(", "));
     study.fail(erased ? texts.erased : restricted ? texts.restricted : (blocked ?? (lost ? texts.lost : absent)));
   }
-  study.note(clinics && (study.contents || limited) ? texts.maybe_more.replace("{clinics}", clinics) : "");
+  study.note(clinics && study.contents ? texts.maybe_more.replace("{clinics}", clinics) : "");
 }
 
 /** Say which images of the opened study a report would not cover, or does not. */
@@ -114,7 +115,7 @@ export async function follow(study, query = "") {
     .then((response) => load(study, response))
     .catch((error) => study.fail(error.message));
   if (!("revision" in view.dataset)) return;
-  let known = { count: study.contents?.count ?? 0, patient: patientOf(study.contents) };
+  let known = { count: study.contents?.count ?? 0, patient: patientOf(study.contents), versions: study.contents?.versions };
   const check = async (background) => {
     const now = await (await ask(addressOf(study, "count"), background)).json();
     const hasChanged = await update(study, now, known);

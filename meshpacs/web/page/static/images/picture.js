@@ -146,7 +146,7 @@ export class Picture {
     const { series, study } = this;
     this.#labels.describe(series.frames[0].person, series);
     // A later report can replace this one, and late images can be those that it names.
-    const documents = (this.#documents = `${series.key} ${series.frames.length} ${series.kind === "report" && study.contents.count}`);
+    const documents = (this.#documents = `${series.key} ${series.frames.length} ${series.kind === "report" && study.contents.count} ${study.contents.versions}`);
     const place = this.#part("document");
     const { showDocuments } = await import("./documents.js");
     if (documents !== this.#documents || place.firstChild?.dataset.documents === documents) return;

@@ -1,12 +1,13 @@
 /** The panel beside the viewer: a study's reports, and the editor that saves a draft as it is typed. */
 
 import { loadWith, refreshSoon, update } from "../live.js";
-import { ask, pageText } from "../node_requests.js";
+import { ask, pageText, Refusal } from "../node_requests.js";
 import { drawingOf } from "./annotations.js";
 import { patientOf, patientsIn, sum } from "./labels.js";
 import { marksOf, token } from "./measurements.js";
 import { PriorReports } from "./prior_reports.js";
 import { loadStyle, showKeyImages } from "./report.js";
+import { Typing } from "./typing.js";
 
 const SAVE_MS = 500;
 const RETRY_MS = 3000;
@@ -25,6 +26,7 @@ export class ReportPanel {
   #reloadStudy;
   #measurementList; // a promise
   #priorReports;
+  #typing;
   #texts = JSON.parse(part("panel").dataset.texts);
   #editor = token();
   #draft = newDraft();
@@ -34,6 +36,8 @@ export class ReportPanel {
   #timer = null;
   #loads = 0;
   #isOpening = false; // until the first answer after it was opened
+  #isSigning = false; // from the user's yes to the node's answer, the text must not change
+  #isFollowed = false; // whether the text is from another tab, and the user has not touched it since
 
   constructor(viewer, reloadStudy, measurementList) {
     [this.#viewer, this.#reloadStudy, this.#measurementList] = [viewer, reloadStudy, measurementList];
@@ -43,6 +47,7 @@ export class ReportPanel {
       showImage: this.#showImage.bind(this),
       showDocument: this.#showDocument.bind(this),
     });
+    this.#typing = new Typing(viewer, { text: part("text"), hint: part("keys"), texts: this.#texts });
     part("text").oninput = ({ target }) => this.#change({ text: target.value });
     part("mark").onclick = () => this.#mark();
     part("sign").onclick = () => this.#sign();
@@ -52,6 +57,8 @@ export class ReportPanel {
       if (dataset.document) this.#showDocument(viewer.studies[0], dataset.document);
     };
     document.addEventListener("visibilitychange", () => (document.hidden ? this.#save() : this.#refresh()));
+    addEventListener("focus", () => this.#refresh()); // another window may have changed the draft
+    viewer.view.addEventListener("series-changed", () => this.#refresh());
     viewer.view.addEventListener("study-changed", ({ detail: former }) => {
       if (former === this.#draft.seen_patient) this.#draft.seen_patient = ""; // the viewer has said so
       const { contents } = viewer.studies[0];
@@ -110,13 +117,15 @@ export class ReportPanel {
   async #load(background) {
     this.#priorReports.refresh();
     const turn = ++this.#loads;
-    const state = await this.#ask("", background);
-    if (turn !== this.#loads) return;
+    const { revision } = this.#draft;
+    const state = await this.#ask("", background).catch((error) => this.#showFailure(error));
+    if (!state || turn !== this.#loads) return;
     if (state.html !== this.#state?.html) {
       update(part("list"), state.html);
       showKeyImages(part("list"), this.#viewer.studies[0].uid, this.#viewer.frames, (...image) => this.#showImage(this.#viewer.studies[0], ...image));
     }
     if (!this.#state) this.#edit(state.drafts.at(-1) ?? this.#draft);
+    else if (revision === this.#draft.revision) this.#follow(state.drafts); // else they may precede a save
     this.#state = state;
     part("editor").hidden = !state.signer && this.#isSaved;
     part("no-right").hidden = Boolean(state.signer);
@@ -133,7 +142,32 @@ export class ReportPanel {
     ]));
   }
 
+  /** Say why there are no reports to show. If no clinic shows the study, the viewer knows the reason best. */
+  #showFailure(error) {
+    const { contents, problem } = this.#viewer.studies[0];
+    const isAbsent = error instanceof Refusal && !contents && problem;
+    const textContent = isAbsent ? problem : this.#texts.failed;
+    if (!this.#state?.html) part("list").replaceChildren(element("p", { className: "quiet", textContent }));
+    if (!isAbsent) throw error;
+  }
+
+  /** Take over what another tab has done to the draft. Unsaved words stay, and become a second draft. */
+  #follow(drafts) {
+    if (!this.#isSaved || this.#isSigning) return;
+    const { id, revision, text, key_images: images } = this.#draft;
+    const stored = drafts.find((draft) => draft.id === id);
+    if (stored && stored.revision !== revision && stored.editor !== this.#editor) {
+      this.#edit(stored);
+      this.#isFollowed = true;
+      this.#say(this.#texts.draft_changed);
+    } else if (!stored && (text.trim() || images.length)) {
+      this.#edit(newDraft());
+      this.#say(this.#texts.draft_gone);
+    }
+  }
+
   #edit(draft) {
+    this.#isFollowed = false;
     [this.#draft, this.#saved] = [draft, contentOf(draft)];
     if (Object.keys(draft.seen_images ?? {}).length) this.#viewer.studies[0].readSince(draft.seen_images);
     this.#showDraft();
@@ -193,6 +227,7 @@ export class ReportPanel {
 
   #change(content) {
     Object.assign(this.#draft, content);
+    this.#isFollowed = false;
     this.#showDraft();
     this.#timer ??= setTimeout(() => this.#save(), SAVE_MS);
   }
@@ -235,7 +270,7 @@ export class ReportPanel {
 
   /** Sign, and then go to the address `next` if there is one. */
   #sign(next) {
-    const { signer, seen } = this.#state;
+    const { signer, seen, drafts, is_reported: isAddendum, reported_by: signers } = this.#state;
     const [study] = this.#viewer.studies;
     const { contents, problem } = study;
     if (!contents) return this.#say(problem || this.#viewer.texts.loading);
@@ -248,23 +283,27 @@ export class ReportPanel {
       this.#viewer.choose(unseen);
       return this.#say(this.#texts.unseen);
     }
-    const values = { name: signer, patient: patientsIn(contents) };
+    const values = { name: signer, patient: patientsIn(contents), signers };
     const counts = [[this.#texts.covers_new, sum(study.arrived.values())], [this.#viewer.texts.awaited, awaited]];
     const warnings = counts.flatMap(([text, n]) => (n ? [text.replace("{n}", n)] : []));
-    const question = this.#texts.sign_sure.replace(/\{(\w+)\}/g, (_, key) => values[key]);
+    if (this.#isFollowed) warnings.unshift(this.#texts.draft_changed);
+    const question = this.#texts[isAddendum ? "addendum_sure" : "sign_sure"].replace(/\{(\w+)\}/g, (_, key) => values[key]);
     if (!confirm([...warnings, question].join("\n\n"))) return;
-    part("editor").disabled = true;
+    const shown = { seen, seen_drafts: drafts.filter(({ id }) => id !== this.#draft.id).map(({ revision }) => revision) };
+    part("editor").disabled = this.#isSigning = true;
     this.#save();
     this.#inTurn(async () => {
       try {
-        await this.#post("/sign", { seen, digest: contents.digest, awaited, key_views: this.#withMeasurements() });
+        await this.#post("/sign", { ...shown, digest: contents.digest, awaited, key_views: this.#withMeasurements() });
         this.#edit(newDraft());
         this.#say("");
+        this.#typing.end();
         study.readSince();
         if (next) return await this.#measurementList.then((list) => list.save()).then(() => location.assign(next));
       } catch (error) {
         this.#say(error);
       }
+      this.#isSigning = false;
       await this.#reloadStudy().catch(() => {}); // it has the report now, or it may have changed
       await this.#load().catch((error) => this.#say(error));
       part("editor").disabled = false;

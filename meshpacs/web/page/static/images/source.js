@@ -86,6 +86,15 @@ export class DicomWebSource {
     this.#series.clear();
   }
 
+  /** Forget the instances with these SOP Instance UIDs, as other versions have replaced them. */
+  drop(uids) {
+    this.renew();
+    for (const uid of uids) {
+      this.#documents.delete(uid);
+      this.#anticipated.delete(uid);
+    }
+  }
+
   /** Load the metadata of a whole series at once. */
   async describe(instance) {
     const address = this.#seriesAddress(instance);

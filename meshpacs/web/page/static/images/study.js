@@ -35,6 +35,7 @@ export class Study {
   #hasBegun = false; // whether `#known` is that of a draft or a signing
   #old = new Set(); // the SOP Instance UIDs of the series, from when they had no new images
   #shown = new Set(); // the SOP Instance UIDs of the new images that a pane has shown
+  #replaced = {}; // by SOP Instance UID, the version of each image that has replaced another
   #viewer;
   #list;
   #thumbnails = [];
@@ -68,19 +69,35 @@ export class Study {
   update(contents, isLater = false) {
     this.uid ||= contents.uid;
     this.contents = contents;
+    if (this.#known) this.#replace(contents.replaced ?? {});
+    this.#replaced = contents.replaced ?? {};
     if (!this.#known || !(isLater || this.#hasBegun)) {
       this.#known = Object.fromEntries(this.#counts.map(([uid, count]) => [uid, count - (contents.late?.[uid] ?? 0)]));
+      this.#old.clear();
     }
     this.#noteOld();
     this.#list.firstChild.replaceChildren(...titleAndDay(contents));
     this.#arrange();
   }
 
-  /** The UID of each series that needs reading, with the number of its images. */
+  /** Load the images again whose version has changed, and count them as new. */
+  #replace(versions) {
+    const changed = new Set(Object.keys({ ...this.#replaced, ...versions }).filter((uid) => this.#replaced[uid] !== versions[uid]));
+    if (!changed.size) return;
+    this.#viewer.frames.drop(changed);
+    for (const uid of changed) for (const set of [this.#old, this.#shown, this.#requested]) set.delete(uid);
+    for (const [uid, count] of this.#counts) {
+      const instances = this.contents.series.flatMap((series) => (series.uid === uid ? series.instances : []));
+      this.#known[uid] = Math.min(this.#known[uid] ?? 0, count - instances.filter((each) => changed.has(each.uid)).length);
+    }
+  }
+
+  /** The UID of each series that needs reading, with the number of its images. A replaced one counts twice, so a draft notices it. */
   get #counts() {
     const counts = new Map();
     for (const { uid, kind, modality, instances } of this.contents?.series ?? []) {
-      if (["image", "video", "ecg"].includes(kind) && modality !== "XC") counts.set(uid, instances.length + (counts.get(uid) ?? 0));
+      const count = instances.length + instances.filter((each) => this.contents.replaced?.[each.uid]).length;
+      if (["image", "video", "ecg"].includes(kind) && modality !== "XC") counts.set(uid, count + (counts.get(uid) ?? 0));
     }
     return [...counts];
   }
