@@ -70,6 +70,13 @@ def note_replaced(con: sqlite3.Connection, header: Header, *, old: Digest, new: 
                 _add(con, uid, cause, root)
 
 
+def note_waiting(con: sqlite3.Connection, header: Header, active: Digest) -> None:
+    """Reopen a study in which a doubtful version waits. The active one counts as replaced."""
+    covered = header.study_uid, _COVERED, active
+    con.execute("DELETE FROM reopenings WHERE study_uid = ? AND cause = ? AND root = ?", covered)
+    note_replaced(con, header, old=active, new=active)
+
+
 def note_request(
     con: sqlite3.Connection, request: tuple[str, str, str], owned: str, *, cause: Reopening
 ) -> list[str]:
