@@ -95,6 +95,16 @@ class InstanceEntry(NamedTuple):
         return min(LEAF_BYTES, self.size_bytes - index * LEAF_BYTES)
 
 
+class VersionPair(Frozen):
+    """The active and an inactive version of an image."""
+
+    names: dict[str, str]
+    """The values by which staff recognise the image, by keyword."""
+    active: InstanceEntry
+    inactive: InstanceEntry
+    is_first_active: bool
+
+
 class InstanceReference(Frozen, order=True):
     """One instance in a request for storage commitment."""
 

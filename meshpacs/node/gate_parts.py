@@ -154,7 +154,9 @@ class GateParts:
         """Create the parts that apply corrections, and lock a study while one cannot be read."""
         exchange = self.note_exchange
         self.holds = LegalHolds(context, exchange, self.audit)
-        self.corrections = Corrections(context, exchange, self.holds, self.ownership, self.access)
+        self.corrections = Corrections(
+            context, exchange, self.holds, self.ownership, self.access, self.audit
+        )
         self._key_requests = KeyRequests(context, exchange, self.corrections)
         self.locked_studies = LockedStudies(
             context, exchange, self.corrections, self._key_requests, self.audit

@@ -86,7 +86,7 @@ def plant(patient, owner, other):
         owner.post("/v1/patients/match", study_uids=[uid, CONTROL.study], decision="reject")
     assert owner.send_hl7("ADT^A08", f"{_pid(patient)[:-1]}M") == "AA"  # a proposal
     values = {
-        "study": uid, "patient": uid, "series": f"{uid}.1", "instance": f"{uid}.1.1",
+        "study": uid, "root": "0", "patient": uid, "series": f"{uid}.1", "instance": f"{uid}.1.1",
         "workitem": f"{uid}.8", "question": question, "name": review, "entry": f"A{patient.number}",
         "frames": "1", "tag": "7FE00010", "number": "0", "path": "", "key": "0",
     }  # fmt: skip

@@ -13,9 +13,10 @@ from functools import partial
 from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import remove_unused_contents
 from meshpacs.archive.index.database import IndexTransaction
-from meshpacs.archive.index.instance_header import Header
-from meshpacs.archive.index.reader import entries
+from meshpacs.archive.index.instance_header import Header, header_of, unpack
+from meshpacs.archive.index.reader import entries, entries_of
 from meshpacs.archive.index.stored_corrections import corrected_header, unpack_correction
+from meshpacs.archive.index.writer import entry_of
 from meshpacs.archive.versions.comparison import (
     REAL,
     Conflict,
@@ -29,15 +30,22 @@ from meshpacs.archive.versions.new_pixels import replace_pixels
 from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import Micros
-from meshpacs.common.instances import Content
+from meshpacs.common.ids import Digest, Micros
+from meshpacs.common.instances import Content, VersionPair
 from meshpacs.common.structs import Frozen, Mutable
-from meshpacs.dataset.attributes import Value
+from meshpacs.dataset.attributes import Value, stripped_text, tag_of
 from meshpacs.dataset.header_scanner import PIXELS
 from meshpacs.transcoding.corrections import is_same_image
 
 COMPARE_S = 5.0
 """Seconds that `list_versions` may spend comparing versions, one image of each study."""
+
+_NAMES = "SeriesNumber", "SeriesDescription", "InstanceNumber"
+
+_WAITS = (
+    "(conflict IN (SELECT conflict FROM new_versions)"
+    " OR NOT EXISTS (SELECT 1 FROM settled WHERE sop_uid = c.sop_uid AND root = a.root))"
+)
 
 
 class Difference(Frozen):
@@ -101,6 +109,9 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
         else:
             study.undecided += 1
             first.setdefault(study_uid, conflict)
+    for study_uid, conflict in first.items():
+        found[study_uid].came_from = conflict.came_from
+        found[study_uid].arrived_us = conflict.arrived_us
     rows = con.execute(
         "SELECT study_uid, correction, came_from, at_us FROM corrections WHERE applies"
         " AND EXISTS (SELECT 1 FROM studies WHERE study_uid = corrections.study_uid)"
@@ -140,8 +151,39 @@ def _compare(storage: Storage, study: StudyVersions, conflict: Conflict) -> None
     )
 
 
-def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
-    """Use the newest or the first versions of a study's images; returns how many have several.
+def _open_to_choice(con: sqlite3.Connection, study_uid: str) -> tuple[list[Conflict], bool]:
+    """The conflicts that a choice is about, and whether they wait for it.
+
+    Earlier choices in a study stay while any conflict waits. Otherwise a choice revises them.
+    """
+    of_study = f"study_uid = ? AND {REAL}"
+    waiting = read_conflicts(con, f"{of_study} AND {_WAITS} ORDER BY conflict", study_uid)
+    return waiting or read_conflicts(con, f"{of_study} ORDER BY conflict", study_uid), bool(waiting)
+
+
+def version_pairs(con: sqlite3.Connection, study_uid: str) -> list[VersionPair]:
+    """The versions between which `use_versions` chooses."""
+    pairs = []
+    for conflict in _open_to_choice(con, study_uid)[0]:
+        series, image, other = con.execute(
+            "SELECT s.record, i.record, c.record FROM conflicts c JOIN instances i USING (sop_uid)"
+            " JOIN series s USING (series) WHERE conflict = ?",
+            (conflict.number,),
+        ).fetchone()
+        (active,) = entries_of(con, study_uid, [conflict.sop_uid])
+        inactive = entry_of(header_of(unpack(other)), conflict.aside.content)
+        record = {**unpack(series), **unpack(image)}
+        names = {keyword: stripped_text(record, tag_of(keyword)) for keyword in _NAMES}
+        pairs.append(VersionPair(names, active, inactive, is_first_active=not conflict.is_earlier))
+    return pairs
+
+
+def use_versions(
+    storage: Storage, study_uid: str, *, newer: bool, only: Collection[Digest] = ()
+) -> int:
+    """Use the newest or the first versions of a study's images; returns the number of images.
+
+    `only` limits the choice to the conflicts whose inactive versions have these roots.
 
     A choice among duplicate instances keeps the study's correction, unless newer metadata replaces
     it. If there is no such choice to make, the correction counts as the newer version.
@@ -150,17 +192,17 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
         LocalFault: there is only one version.
     """
     with storage.index.reading() as con:
-        conflicts = read_conflicts(con, f"study_uid = ? AND {REAL}", study_uid)
+        conflicts, are_waiting = _open_to_choice(con, study_uid)
         corrected = con.execute(
             "SELECT 1 FROM corrections WHERE study_uid = ?", (study_uid,)
         ).fetchone()
-        settled = set(con.execute("SELECT sop_uid, root FROM settled"))
-        unasked = {number for (number,) in con.execute("SELECT conflict FROM new_versions")}
     if not conflicts and corrected is None:
         raise LocalFault(
             "There is only one version of the study {uid}.",
             "`meshpacs conflicts` lists studies with several.",
         ).format(uid=study_uid)
+    if only:
+        conflicts = [conflict for conflict in conflicts if conflict.aside.content.root in only]
     chosen: dict[str, Conflict] = {}
     for conflict in conflicts:
         best = chosen.get(conflict.sop_uid)
@@ -173,14 +215,10 @@ def use_versions(storage: Storage, study_uid: str, *, newer: bool) -> int:
         storage.index.write(partial(_note_chosen, older))
         return len(chosen)
 
-    is_undecided = any(
-        conflict.number in unasked or (conflict.sop_uid, conflict.aside.content.root) not in settled
-        for conflict in conflicts
-    )
     with_other_pixels = {
         conflict for conflict in replaced if _may_differ_in_pixels(storage, conflict)
     }
-    keeps_correction = is_undecided or (bool(replaced) and not newer)
+    keeps_correction = are_waiting or bool(only) or (bool(replaced) and not newer)
 
     def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> None:
         if not keeps_correction:

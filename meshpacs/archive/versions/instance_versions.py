@@ -13,6 +13,7 @@ from meshpacs.archive.versions.active_version import (
     list_versions,
     remove_versions,
     use_versions,
+    version_pairs,
 )
 from meshpacs.archive.versions.comparison import has_other_patient_id
 from meshpacs.archive.versions.conflicts import correct_resent_studies, reused_uids, settle_old
@@ -25,6 +26,7 @@ class InstanceVersions(Component):
     _storage: Storage
 
     studies = on_storage(list_versions)
+    pairs = on_index(version_pairs)
     conflicts = on_index(index_reader.conflicts)
     inactive = on_index(index_reader.inactive_versions)
     newer = on_index(new_pixels.newer_versions)

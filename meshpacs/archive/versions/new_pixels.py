@@ -4,22 +4,36 @@ A technician who flips or re-marks an image may send it again under the same UID
 `new_versions` has each version that was received here, until it is examined. So a conflict that an
 earlier release has left, or that is sent once more, is not examined. The row of an activated
 version stays until staff have chosen a version under *To do*.
+
+A router has one AE title for all its senders, and a device may use a UID twice. A wrong replacement
+hides an acquired image, while a needless wait costs one click. So these versions wait for staff:
+
+- another exposure, by its time of acquisition. Laterality and Content Time do not count, because a
+  technician's correction changes them;
+- one that has become `SECONDARY`;
+- a reduced or lossy copy;
+- an earlier version that the active one's sender sends again.
+
+The first two may show something new, so they also reopen a reported study.
 """
 
+import re
 import sqlite3
 from collections.abc import Collection, Mapping
+from enum import Enum, auto
 
 import msgpack
 
 from meshpacs.archive.context import CorrectionPolicy, Storage
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header
-from meshpacs.archive.index.reopenings import note_replaced
+from meshpacs.archive.index.reopenings import note_replaced, note_waiting
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.archive.versions.comparison import (
     UNDECIDED,
     Conflict,
     are_pixels_comparable,
+    bits_stored,
     differing_elements,
     read_conflicts,
     read_version,
@@ -29,7 +43,7 @@ from meshpacs.archive.versions.exchange import exchange
 from meshpacs.archive.versions.reindexing import reindex_study
 from meshpacs.common.ids import Digest, NodeId
 from meshpacs.common.logger import log
-from meshpacs.dataset.attributes import stripped_text, tag_of
+from meshpacs.dataset.attributes import Record, stripped_text, tag_of
 from meshpacs.dataset.header_scanner import PIXELS
 from meshpacs.dataset.uids import LOSSLESS_SYNTAXES
 from meshpacs.transcoding.former_patient import IDENTITY
@@ -39,11 +53,24 @@ _PLACE = tuple(
 )
 """If one of these differs, a device has used the SOP Instance UID for another image."""
 
+_ACQUIRED = tuple(map(tag_of, ("AcquisitionDateTime", "AcquisitionDate", "AcquisitionTime")))
+_IMAGE_TYPE = tag_of("ImageType")
+_ROWS = tag_of("Rows")
+_SPACING = frozenset({0x0028_0030, 0x0018_1164, 0x0018_6011, 0x5200_9229})
+"""Pixel Spacing, Imager Pixel Spacing, and the sequences in which ultrasound and enhanced images
+have theirs."""
+
 _LOSSY = tag_of("LossyImageCompression")
 _COMPRESSION = frozenset({_LOSSY, 0x0028_2112, 0x0028_2114})
 """Lossy Image Compression, and its ratio and method, to which each compression adds a value."""
 
 _UNEXAMINED = "conflict IN (SELECT conflict FROM new_versions WHERE NOT is_activated)"
+
+
+class _Verdict(Enum):
+    REPLACES = auto()
+    WAITS = auto()
+    WAITS_AND_REOPENS = auto()
 
 
 def activate_new_pixels(storage: Storage) -> bool:
@@ -58,26 +85,33 @@ def activate_new_pixels(storage: Storage) -> bool:
     examined = list({conflict.sop_uid: conflict for conflict in reversed(arrived)}.values())
     in_doubt = {conflict.sop_uid for conflict in set(undecided) - set(arrived)}
     is_allowed = storage.corrections is CorrectionPolicy.NEWER and not storage.is_held(uid)
-    candidates = set(undecided).intersection(examined) if is_allowed else ()
+    verdicts = {conflict: _judge(storage, conflict) for conflict in {*undecided} & {*examined}}
+    reopening = [
+        conflict for conflict, verdict in verdicts.items() if verdict is _Verdict.WAITS_AND_REOPENS
+    ]
     newer = [
         conflict
-        for conflict in candidates
-        if conflict.sop_uid not in in_doubt and _replaces(storage, conflict)
+        for conflict, verdict in verdicts.items()
+        if verdict is _Verdict.REPLACES and is_allowed and conflict.sop_uid not in in_doubt
     ]
 
     def change(tx: IndexTransaction, headers: Mapping[int, Header]) -> None:
         for conflict in examined:
             tx.con.execute("DELETE FROM new_versions WHERE conflict = ?", (conflict.number,))
+        for conflict in reopening:
+            if header := headers.get(conflict.visible.number):  # else it was removed meanwhile
+                note_waiting(tx.con, header, conflict.visible.content.root)
         for conflict in newer:
             if replace_pixels(storage, tx, conflict, headers):
                 row = conflict.number, conflict.came_from
                 tx.con.execute("INSERT INTO new_versions VALUES (?, 1, ?)", row)
 
-    if newer:
+    if newer or reopening:
         reindex_study(storage, uid, change)
-        log.info("images_replaced", study=uid, images=len(newer), source=newer[0].came_from)
     else:
         storage.index.write(lambda tx: change(tx, {}))
+    if newer:
+        log.info("images_replaced", study=uid, images=len(newer), source=newer[0].came_from)
     return True
 
 
@@ -91,21 +125,65 @@ def replace_pixels(
     return is_exchanged
 
 
-def _replaces(storage: Storage, conflict: Conflict) -> bool:
-    """Whether the inactive version has the same AE's new pixels for the same image and patient."""
+def ask_again_if_reverted(storage: Storage, conflict: Conflict) -> None:
+    """Have staff decide anew if an inactive version that was just received is an earlier one."""
+    if conflict.own and conflict.is_earlier and _has_one_sender(storage, conflict):
+        delete = "DELETE FROM settled WHERE sop_uid = ? AND root = ?"
+        storage.index.execute(delete, conflict.sop_uid, conflict.aside.content.root)
+
+
+def _has_one_sender(storage: Storage, conflict: Conflict) -> bool:
     source = source_of(storage, conflict.visible.name, conflict.visible.offset)
-    if not source or source != conflict.came_from:
-        return False
+    return bool(source) and source == conflict.came_from
+
+
+def _judge(storage: Storage, conflict: Conflict) -> _Verdict:
+    """Only the same AE's new pixels for the same image and patient replace the active version."""
+    if not _has_one_sender(storage, conflict):
+        return _Verdict.WAITS
     old = read_version(storage, conflict, conflict.visible)
     new = read_version(storage, conflict, conflict.aside)
-    if old is None or new is None or _identity(storage, old) != _identity(storage, new):
-        return False
     differing = differing_elements(storage, conflict) or frozenset()
-    return (
-        not differing.isdisjoint(PIXELS)
-        and not _is_lossy_copy(conflict, new, differing)
-        and are_pixels_comparable(storage, conflict)
+    if old is None or new is None or old.study_uid != new.study_uid or differing.isdisjoint(PIXELS):
+        return _Verdict.WAITS
+    if _is_other_exposure(old.record, new.record):
+        return _Verdict.WAITS_AND_REOPENS
+    is_scaled = _rows(new.record) < _rows(old.record) and not differing.isdisjoint(_SPACING)
+    if (
+        is_scaled  # a crop keeps the spacing
+        or bits_stored(storage, conflict.aside) < bits_stored(storage, conflict.visible)
+        or _is_lossy_copy(conflict, new, differing)
+        or _identity(storage, old) != _identity(storage, new)
+        or not are_pixels_comparable(storage, conflict)
+    ):
+        return _Verdict.WAITS
+    if _is_secondary(new.record) and not _is_secondary(old.record):
+        return _Verdict.WAITS_AND_REOPENS
+    return _Verdict.REPLACES
+
+
+def _is_other_exposure(old: Record, new: Record) -> bool:
+    """Whether the times of acquisition differ, to the second, in the parts that both state."""
+    return any(
+        not (one.startswith(other) or other.startswith(one))
+        for one, other in zip(_acquired(old), _acquired(new), strict=True)
     )
+
+
+def _acquired(record: Record) -> tuple[str, str]:
+    """The day and time of acquisition, without fraction and time zone. Either may be empty."""
+    both, day, time = (stripped_text(record, tag) for tag in _ACQUIRED)
+    both = re.split("[.+-]", both)[0]
+    return day.replace(".", "") or both[:8], time.replace(":", "")[:6] or both[8:]
+
+
+def _rows(record: Record) -> int:
+    rows = stripped_text(record, _ROWS)
+    return int(rows) if rows.isdecimal() else 0
+
+
+def _is_secondary(record: Record) -> bool:
+    return "SECONDARY" in record.get(_IMAGE_TYPE, ())
 
 
 def _identity(storage: Storage, header: Header) -> list[str]:

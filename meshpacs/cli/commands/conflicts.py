@@ -33,7 +33,8 @@ def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Hom
     """List duplicate instances whose contents differ, and choose the active version.
 
     The first version is active until you decide, unless its modality has sent new pixels. The
-    others are kept as inactive versions.
+    others are kept as inactive versions. If some of a study's images wait, --use decides only
+    those; otherwise it decides all anew.
 
         meshpacs conflicts 1.2.826.0.1.17 --use newer
 

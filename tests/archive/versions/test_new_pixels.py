@@ -17,9 +17,9 @@ def archive(tmp_path):
         yield opened
 
 
-def send(archive, title="CR1", *, is_examined=True, **values):
-    with archive.write_instance(AnnouncedInstance(CT, "1.2.3", EXPLICIT, title)) as writer:
-        writer.write(dataset(**{"PatientID": "7", "PatientName": "A"} | values))
+def send(archive, title="CR1", *, sop="1.2.3", is_examined=True, **values):
+    with archive.write_instance(AnnouncedInstance(CT, sop, EXPLICIT, title)) as writer:
+        writer.write(dataset(sop, **{"PatientID": "7", "PatientName": "A"} | values))
         entry = writer.commit().entry
     if is_examined:
         archive.versions.correct_resent_studies()
@@ -29,7 +29,7 @@ def send(archive, title="CR1", *, is_examined=True, **values):
 def test_new_pixels_become_active_and_wait_for_staff_with_the_first_version(archive):
     first = send(archive)
     newer = send(archive, pixels=NEW, ImageLaterality="L")
-    send(archive)
+    send(archive, "VIEWER")
     assert (archive.study_entries(STUDY), len(blobs(archive.folder))) == (newer, 2)
     assert not archive.instance("1.2.3").in_conflict
     (study,) = archive.versions.studies()
@@ -74,6 +74,32 @@ def test_anything_but_the_same_senders_new_pixels_stays_a_conflict(archive, othe
     first = send(archive)
     send(archive, **{"pixels": NEW} | other)
     assert (archive.study_entries(STUDY), archive.counts().conflicts) == (first, 1)
+
+
+def test_a_choice_leaves_earlier_ones_and_the_images_that_it_does_not_name(archive):
+    def active():
+        return [entry.root for entry in archive.study_entries(STUDY)]
+
+    first = [send(archive, sop=f"1.{n}")[0].root for n in range(3)]
+    flipped = send(archive, sop="1.0", pixels=NEW)[0].root
+    archive.versions.use(STUDY, newer=True)
+    other = [send(archive, "VIEWER", sop=f"1.{n}", pixels=NEW)[0].root for n in (1, 2)]
+    assert [pair.inactive.root for pair in archive.versions.pairs(STUDY)] == other
+    assert [study.came_from for study in archive.versions.studies()] == ["VIEWER"]
+    assert archive.versions.use(STUDY, newer=True, only=other[:1]) == 1
+    assert archive.versions.use(STUDY, newer=False) == 1
+    assert active() == [flipped, other[0], first[2]]
+    assert archive.versions.use(STUDY, newer=False) == 3
+    assert active() == first
+
+
+def test_a_refused_copy_leaves_the_replacement_active(archive):
+    send(archive)
+    flipped = send(archive, pixels=NEW)
+    archive.versions.use(STUDY, newer=True)
+    send(archive, "VIEWER", pixels=b"\0\0")
+    archive.versions.use(STUDY, newer=False)
+    assert archive.study_entries(STUDY) == flipped
 
 
 def test_a_modality_that_always_compresses_with_loss_can_replace_its_image(archive):

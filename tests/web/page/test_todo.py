@@ -226,6 +226,20 @@ async def test_staff_choose_a_version(nord, tmp_path):
     assert await listed(staff) == ([], 0)
 
 
+async def test_a_choice_decides_only_its_image_and_is_audited(nord, tmp_path):
+    for number in "12":
+        files = {uid: instance(uid, study="1.5", InstanceNumber=number) for uid in ("5.1", "5.2")}
+        await nord.take_in(tmp_path / number, files)
+    user = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
+    one, other = nord.context.archive.versions.pairs("1.5")
+    choice = {"study": "1.5", "use": "newer", "version": one.inactive.root.hex()}
+    assert [(await user.post("/conflicts", choice)).status for _ in range(2)] == [303, 400]
+    assert set(nord.context.archive.study_entries("1.5")) == {one.inactive, other.active}
+    assert nord.context.archive.versions.pairs("1.5") == [other]
+    assert (await user.get(f"/conflicts/1.1/{other.inactive.root.hex()}")).status == 404
+    assert b"chose the newer version of 1 image" in (await user.get("/settings/audit")).body
+
+
 async def test_only_an_administrator_undoes_or_redoes_a_correction_by_a_version(nord, tmp_path):
     again = file("1.1", "4711", ANNA | {"StudyDescription": "Elbow"})
     await nord.take_in(tmp_path / "n", {"1": again})

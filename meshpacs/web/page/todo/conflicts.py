@@ -7,17 +7,24 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Digest
+from meshpacs.common.instances import VersionPair
 from meshpacs.common.limits import MAX_VALUES_PER_KEY
 from meshpacs.dataset.attributes import STUDY_INSTANCE_UID, Level, Record, first_text
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.features.whole_node import WholeNode
+from meshpacs.node.audit.messages import Event
 from meshpacs.node.corrections.version_choices import correcting_choices, was_corrected
 from meshpacs.node.corrections.views import VersionsView
+from meshpacs.node.outgoing.gate import LocalUser
 from meshpacs.query.query import Query
+from meshpacs.query.reported_images import NO_IMAGES
+from meshpacs.transcoding.jobs import Rendering
 from meshpacs.web.page.forms import read_form
 from meshpacs.web.page.study_rows import issuer_name
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
+    HEADERS,
     NeedsAdministrator,
     Views,
     caller_of,
@@ -29,6 +36,9 @@ from meshpacs.web.page.view_base import (
 )
 from meshpacs.web.page.viewer.stacks import text
 from meshpacs.web.users import UserRole
+
+PICTURE = Rendering(viewport=(1024, 1024))
+"""Large enough to read a side marker. The page shows it smaller, with a link."""
 
 
 class ConflictViews(Views):
@@ -47,6 +57,18 @@ class ConflictViews(Views):
             decided=[study for study in studies if not study.is_waiting],
         )
 
+    @get("/conflicts/{study}/{root}", UserRole.STAFF)
+    async def picture(self, request: Request) -> Response:
+        """The first frame of one of the versions between which the page lets staff choose."""
+        study = await self._node.gate.open(LocalUser(), request.path_params["study"], Event.OPENED)
+        for pair in await _pairs(self._node, study.uid):
+            for entry in (pair.active, pair.inactive):
+                if entry.root.hex() == request.path_params["root"]:
+                    async with study.frames(entry, to_render=True) as frames:
+                        (picture,) = await frames.rendered(PICTURE)
+                    return Response(bytes(picture), media_type=PICTURE.media_type, headers=HEADERS)
+        return Response(status_code=404, headers=HEADERS)
+
     @post("/conflicts", UserRole.STAFF)
     async def choose(self, request: Request) -> Response:
         """Use the newer or the first versions, link their patients, or remove inactive ones."""
@@ -54,6 +76,7 @@ class ConflictViews(Views):
         study = form.get("study", "")
         choice = form.get("use", "")
         corrections = self._node.corrections
+        pairs = await _pairs(self._node, study)  # before the check, so that none is unseen
         listed = (view for view in await corrections.studies() if view.study_uid == study)
         versions = next(listed, None)
         form.check(versions)
@@ -64,7 +87,8 @@ class ConflictViews(Views):
         elif choice in ("newer", "first"):
             if choice in await self._reserved_now(request, study, versions):
                 raise NeedsAdministrator
-            await corrections.use(study, newer=choice == "newer")
+            only = _named(pairs, form.get("version", ""), versions)
+            await corrections.use(study, newer=choice == "newer", only=only)
         else:
             raise LocalFault("No version was chosen.", "Choose the newer or the first version.")
         return done(
@@ -83,6 +107,21 @@ class ConflictViews(Views):
         return await read(correcting_choices, *study, versions)
 
 
+async def _pairs(node: WholeNode, study_uid: str) -> list[VersionPair]:
+    return await node.context.executor.read(node.context.archive.versions.pairs, study_uid)
+
+
+def _named(pairs: Sequence[VersionPair], root: str, versions: VersionsView | None) -> set[Digest]:
+    """The inactive versions that a choice is about: one or all that wait. Else it revises all."""
+    roots = {pair.inactive.root for pair in pairs if root in ("", pair.inactive.root.hex())}
+    if root and not roots:
+        raise LocalFault(
+            "Nothing was done, because this has changed since it was shown.",
+            "Reload the page, and decide again.",
+        )
+    return roots if root or (versions and versions.is_waiting) else set()
+
+
 def _is_administrator(request: Request) -> bool:
     return caller_of(request).role.includes(UserRole.ADMINISTRATOR)
 
@@ -95,6 +134,8 @@ async def conflict_details(
     limited = () if _is_administrator(request) else studies
     return {
         "titles": await _titles(node, texts_of(request), studies),
+        "pairs": {view.study_uid: await _pairs(node, view.study_uid) for view in studies},
+        "without_picture": NO_IMAGES,
         "reserved": await node.context.executor.read(
             lambda: {
                 view.study_uid: correcting_choices(
