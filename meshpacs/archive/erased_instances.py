@@ -202,6 +202,15 @@ class ErasedInstances:
             self._returned = included, found
         return found
 
+    def returned_uids(self, study_uid: str, likenesses: Collection[int]) -> list[str]:
+        """The undecided returned instances of a study that have these likenesses."""
+        rows = self._storage.index.fetch_all(
+            "SELECT sop_uid, is_unchanged FROM returned_instances"
+            " CROSS JOIN instances USING (sop_uid) WHERE study_uid = ? AND NOT is_kept",
+            study_uid,
+        )
+        return [sop_uid for sop_uid, likeness in rows if likeness in likenesses]
+
     def superseded(self, study_uid: str) -> set[tuple[str, Digest]]:
         """The returned instances that keep their corrected versions inactive. For any thread."""
         with self._storage.index.reading() as con:

@@ -44,6 +44,7 @@ def add_study_listeners(parts: NodeParts) -> None:
     # Last: a refused use is not counted, and a removal is audited even if replication fails.
     parts.copies.listen(events)
     parts.gate.pending += (parts.erased_copies.wait_hidden, parts.rejections.wait_applied)
+    parts.gate.pending.append(parts.returned_parts.wait_erased)
 
 
 async def _wake(worker: Worker) -> None:

@@ -70,7 +70,9 @@ class OperatedNode(NodeService):
 
             async def find_unseen() -> None:
                 arrived = {uid: study for (study, _), uid in source.tally.samples.items()}
-                studies, hidden = await self.erased_copies.withheld_among(arrived)
+                studies, hidden = await self.erased_copies.withheld_among(
+                    arrived, self.gate.wait_hidden
+                )
                 withheld.update(studies, (arrived[uid] for uid in hidden))
                 imported = set(arrived.values())
                 for question in () if issuer else await self.local_patients.open_questions():

@@ -74,7 +74,7 @@ OTHERS = {
         Questions.reconcile ProposalWatcher.reconcile Filing.reconcile
     """,
     "other followers": "Prefetcher.reconcile Collections.look_again Forwarding.reconcile",
-    "gate": "ErasedCopies.wait_hidden Rejections.wait_applied",
+    "gate": "ErasedCopies.wait_hidden Rejections.wait_applied ReturnedParts.wait_erased",
     "checks": """
         Results.problems Rejections.problems S3Service.problems ImageRepair.problems missing_issuer
         Replicator.policy_problems Migration.problems BackupSchedule.problems Collections.problems

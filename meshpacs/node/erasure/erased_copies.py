@@ -4,10 +4,10 @@ Erased instances are hidden at once and deleted after seven days. The node signs
 """
 
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import chain
+from itertools import chain, product
 
 import trio
 
@@ -160,17 +160,19 @@ class ErasedCopies(Component):
         if self._changes.are_pending and self._has_erased_parts(study_uid):
             await self._arrivals.catch_up()
 
-    async def withheld_among(self, arrived: Mapping[str, str]) -> tuple[set[str], set[str]]:
+    async def withheld_among(
+        self, arrived: Mapping[str, str], wait_hidden: Callable[[str], Awaitable[None]]
+    ) -> tuple[set[str], set[str]]:
         """Which of the instances that have just arrived nobody sees; `arrived` has their studies.
 
         Returns the studies that are withheld until an administrator decides, and the instances
-        that the erasure of a part has hidden again.
+        that the erasure of a part has hidden again. `wait_hidden` is that of the gate.
         """
         read = self._context.executor.read
         studies = set(arrived.values())
         hidden = set[str]()
         for study_uid in filter(self._has_erased_parts, studies):
-            await self.wait_hidden(study_uid)
+            await wait_hidden(study_uid)
             uids = {uid for uid, its_study in arrived.items() if its_study == study_uid}
             shown = await read(self._context.archive.entries_of, study_uid, uids)
             hidden |= uids - {entry.sop_uid for entry in shown}
@@ -458,13 +460,39 @@ class ErasedCopies(Component):
         # Only some of the erasures may be stopped, or another clinic owns the instances, too.
         listed = {entry.root for entry in self._listed(study_uid)} if study_uid else set()
         roots = listed & hidden.files(name).keys()
-        if not roots:
+        unlisted = set() if may_lack_notes else self._displaced(study_uid, name)
+        if not (roots or unlisted):
             return 0
         if may_lack_notes:  # as own instances they would look newer than a forgotten erasure
             return hidden.restore(name, dict.fromkeys(roots, False))
         received = self._ownership.origins(study_uid).get(self._context.node, ())
         own = {entry.root for entry in (*received, *self._ownership.additions(study_uid))}
-        return hidden.restore(name, {root: root in own for root in roots})
+        own |= unlisted
+        return hidden.restore(name, {root: root in own for root in roots | unlisted})
+
+    def _displaced(self, study_uid: str, name: str) -> set[Digest]:
+        """The hidden contents whose own erasure was stopped, but which no manifest lists any more.
+
+        Another encoding has come back, has taken their place there, and was erased, too.
+        """
+        notes = self._store.table.notes
+        node = self._context.node
+        study = Digest(bytes.fromhex(name))
+        own = (part for part in notes.about(study, Act.WITHDRAW) if origin_of(part.note) == node)
+        names = {named for part in own if notes.ends(part) for named in parts_of(part.note)}
+        erased = notes.erased(study, node)
+        if not (names and study_uid) or erased is None or erased.version or erased.whole:
+            return set()
+        stopped = Erasure(parts=frozenset(names))
+        manifests = self._services.manifest_store.stored(study_uid)
+        stored = [entry for some in manifests if some.origin == node for entry in some.entries]
+        uids = [entry.sop_uid for entry in stored if erased.covers(entry.sop_uid, entry.root)]
+        roots = self._context.archive.hidden.files(name).keys() - {entry.root for entry in stored}
+        return {
+            root
+            for sop_uid, root in product(uids, roots)
+            if stopped.covers(sop_uid, root) and not erased.covers(sop_uid, root)
+        }
 
     async def _has_waited(self, study: Digest) -> bool:
         """Whether the week before a deletion has really passed.

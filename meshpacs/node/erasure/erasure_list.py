@@ -80,8 +80,8 @@ class ErasureList(Component):
         by_id = {erasure_id(study.erasure): study for study in found}
         listed = [view for view in views if view.id not in by_id]
         for view in await self.views([study.erasure for study in found]) if found else ():
-            uid, _, returned = by_id[view.id]
-            listed.append(replace(view, study_uid=uid, returned=returned))
+            study = by_id[view.id]
+            listed.append(replace(view, study_uid=study.study_uid, returned=study.view))
         return tuple(sorted(listed, key=lambda view: -view.at_us))
 
     async def erased_studies(self) -> list[ErasedStudy]:

@@ -16,6 +16,10 @@ class EraseReason(StrEnum):
     OTHER = "other"
 
 
+FAULTY_AGAIN = "faulty-again"
+"""The reason with which a node erases faulty images that have come back in another encoding."""
+
+
 class HoldReason(StrEnum):
     RETENTION = "retention"
     LEGAL = "legal"

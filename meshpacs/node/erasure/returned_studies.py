@@ -2,7 +2,8 @@
 
 A workstation or router may just have sent the old images back. Such a study is stored, but nobody
 gets it until an administrator accepts it. A corrected one shows, unless its patient had asked for
-the erasure. Images count as corrected if their UID or their patient is new.
+the erasure. Images count as corrected if their UID or their patient is new. If only a part was
+erased, `returned_parts.py` erases it again, so that the other images show.
 """
 
 from collections.abc import Collection, Iterator
@@ -14,7 +15,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.structs import Component
 from meshpacs.mesh.signed_notes.study_notes import ERASURES, Act, SignedNote, parts_of
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.erasure.reasons import EraseReason
+from meshpacs.node.erasure.reasons import FAULTY_AGAIN, EraseReason
 from meshpacs.node.erasure.views import ReturnedView
 from meshpacs.node.signed_notes.store import NoteStore
 
@@ -24,6 +25,8 @@ class ReturnedStudy(NamedTuple):
     erasure: SignedNote
     """The study's latest erasure."""
     view: ReturnedView
+    unchanged: set[Likeness]
+    """The likenesses of the instances that count as erased ones."""
 
 
 class ReturnedStudies(Component):
@@ -49,9 +52,10 @@ class ReturnedStudies(Component):
             whole = [signed for signed in erasures if not parts_of(signed.note)]
             if not erasures:
                 continue
-            last = max(whole or erasures, key=lambda signed: signed.note.at_s)
+            decided = [signed for signed in erasures if signed.note.reason != FAULTY_AGAIN]
+            last = max(whole or decided or erasures, key=lambda signed: signed.note.at_s)
             unchanged = {Likeness.IDENTICAL, Likeness.TRANSCODED}
-            if last.note.reason != EraseReason.FAULTY:  # else other bytes may be the repair
+            if last.note.reason not in (EraseReason.FAULTY, FAULTY_AGAIN):  # else it is the repair
                 unchanged.add(Likeness.ALTERED)
             if whole:
                 # This node's own erasure has removed all earlier records, whatever the clock says.
@@ -63,7 +67,17 @@ class ReturnedStudies(Component):
                 counted = [group for group in groups if group.likeness in likenesses]
             if counted:
                 is_requested = last.note.reason == EraseReason.REQUESTED
-                yield ReturnedStudy(uid, last, _view(counted, unchanged, is_requested=is_requested))
+                view = _view(counted, unchanged, is_requested=is_requested)
+                yield ReturnedStudy(uid, last, view, unchanged)
+
+    def part(self, study_uid: str) -> tuple[str, list[str]]:
+        """The reason for which a part of a study was erased, and its instances that are back."""
+        for study in self.all():
+            if study.study_uid == study_uid and parts_of(study.erasure.note):
+                likenesses = study.unchanged - {Likeness.IDENTICAL}
+                back = self._context.archive.hidden.returned_uids(study_uid, likenesses)
+                return study.erasure.note.reason, back
+        return "", []
 
     def withheld(self) -> frozenset[str]:
         """The studies that nobody gets. It is never out of date, so no image shows for a moment."""

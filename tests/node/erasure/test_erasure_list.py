@@ -1,7 +1,6 @@
 """An erased study that is sent again is withheld and reported, until a user decides."""
 
 import shutil
-from functools import partial
 from typing import get_args
 
 import pytest
@@ -100,26 +99,6 @@ async def test_an_image_from_before_or_after_a_correction_is_recognised(tmp_path
         await node.service.erasures.erase(STUDY, "other", confirmed=True)
         await send(node, "VIEWER", 1, name=name, syntax=RLE)
         assert not await listed(node)
-
-
-@pytest.mark.parametrize("end", ["erase", "keep"])
-async def test_an_erased_image_in_another_encoding_withholds_its_study(tmp_path, end):
-    async with local_mesh(tmp_path) as mesh:
-        node = await mesh.founder()
-        erasures = node.service.erasures
-        erase = partial(erasures.erase, STUDY, "wrong-patient", instances=["1.2"], confirmed=True)
-        await send(node, "CT1", 1, 2)
-        await erase()
-        await send(node, "CT1", 3)
-        assert await listed(node)
-        await send(node, "VIEWER", 2, StationName="VIEWER")
-        assert (bool(await listed(node)), await reported(node)) == (
-            False,
-            [(Health.DEGRADED, "VIEWER")],
-        )
-        await (erase() if end == "erase" else erasures.keep(STUDY))
-        assert (bool(await listed(node)), await reported(node)) == (True, [])
-        assert len(node.context.archive.study_entries(STUDY)) == (2 if end == "erase" else 3)
 
 
 @pytest.mark.parametrize("senders", [("VIEWER", "CT1"), ("CT1", "VIEWER")])

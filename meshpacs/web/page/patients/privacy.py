@@ -35,7 +35,7 @@ from meshpacs.web.page.forms import choice, day_in, read_form
 from meshpacs.web.page.patients.patient_correction import check_may_correct, series_labels
 from meshpacs.web.page.patients.patients import own_patient_id
 from meshpacs.web.page.settings.settings import settings_page
-from meshpacs.web.page.view_base import Views, done, get, post
+from meshpacs.web.page.view_base import Views, done, get, is_from_todo, post
 from meshpacs.web.users import UserRole
 
 SHOWN = 200
@@ -291,6 +291,7 @@ class PrivacyViews(Views):
         erasure_id = form.get("id", "")
         study = form.get("study", "")
         back = f"/privacy/study/{quote(study, safe='')}" if study else "/settings/privacy"
+        back = "/todo" if is_from_todo(request) else back
         states = {
             view.id: (view.state, bool(view.returned and view.returned.withheld))
             for view in await self._node.erasure_list.erasures(study)

@@ -11,6 +11,7 @@ from meshpacs.features.practice_software.model.results import ResultState, Resul
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.corrections.dismissals import key_of
 from meshpacs.node.corrections.disputed_studies import Dispute
+from meshpacs.node.erasure.views import ErasureView
 from meshpacs.node.rejections.rejections import RejectionView
 from meshpacs.node.worklist.announced_changes import Proposal
 from meshpacs.node.worklist.refused_messages import RefusedMessage
@@ -76,6 +77,8 @@ class Items(Frozen, kw_only=True):
     in_other_views: Mapping[str, int]
     """The number of items of each kind that has its own view."""
     rejections: Sequence[RejectionView] = ()
+    repairs: Sequence[ErasureView] = ()
+    """The erasures of faulty images that have come back, and may have been repaired."""
     forwarding: Sequence[tuple[str, StudyView]] = ()
     """Each held or refused study, after the name of its rule."""
     problems: Sequence[Problem] = ()
@@ -86,7 +89,7 @@ class Items(Frozen, kw_only=True):
         listed = (
             doubts.mixed, doubts.changed, doubts.shared_ids, doubts.backlog[:1], self.disputes,
             doubts.only_with_order, self.proposals, self.refused, self.results,
-            self.conflicts, self.rejections, self.forwarding, self.problems,
+            self.conflicts, self.rejections, self.repairs, self.forwarding, self.problems,
         )  # fmt: skip
         return sum(map(len, listed)) + sum(self.in_other_views.values())
 
@@ -99,7 +102,8 @@ class Items(Frozen, kw_only=True):
                 same = (o for o in self.doubts.with_order if o.study_uids[0] in doubt.study_uids)
                 return [doubt, *same]
         disputes = (Doubt(dispute.key, (dispute.study_uid,)) for dispute in self.disputes)
-        return [doubt for doubt in (*self.doubts.all, *disputes) if doubt.key == key]
+        repairs = (Doubt(erasure.id, (erasure.study_uid,)) for erasure in self.repairs)
+        return [doubt for doubt in (*self.doubts.all, *disputes, *repairs) if doubt.key == key]
 
 
 async def items_for(node: WholeNode, role: UserRole) -> Items:
@@ -130,6 +134,11 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
             "senders": len(practice.refused_hosts),
         },
         rejections=[rejection for rejection in node.rejections.all() if rejection.why],
+        repairs=[
+            erasure
+            for erasure in await node.returned_parts.possible_repairs()
+            if erasure.id not in node.corrections.dismissals
+        ],
         forwarding=await node.forwarding.undecided(),
         problems=_waiting_problems(node),
     )

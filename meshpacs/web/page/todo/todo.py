@@ -90,6 +90,7 @@ class ToDoViews(Views):
             *(uid for some in lists for doubt in some[:SHOWN] for uid in doubt.study_uids),
             *(dispute.study_uid for dispute in items.disputes[:SHOWN]),
             *(rejection.study_uid for rejection in items.rejections[:SHOWN]),
+            *(erasure.study_uid for erasure in items.repairs[:SHOWN]),
             *(study.study_uid for _, study in items.forwarding[:SHOWN]),
         }
         rows = {}
@@ -108,8 +109,10 @@ class ToDoViews(Views):
                 "This item has changed, or somebody has settled it.", "Look at To do again."
             )
         await node.corrections.dismissals.add(doubt.key for doubt in doubts)
+        is_repair = any(erasure.id == doubts[0].key for erasure in items.repairs)
+        detail = f"dismissed {'a possible repair' if is_repair else 'a doubt about the patient'}"
         for uid in sorted({uid for doubt in doubts for uid in doubt.study_uids}):
-            node.audit.note(Event.CHANGED, uid, detail="dismissed a doubt about the patient")
+            node.audit.note(Event.CHANGED, uid, detail=detail)
         return done(request, "/todo", "todo.done_dismiss")
 
     @post("/todo/rejections/{note}", UserRole.ADMINISTRATOR)
