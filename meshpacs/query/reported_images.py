@@ -5,12 +5,12 @@ A report lists what its signer had in Image Comments, which is in the index:
 and the number of images in the series that end so. The entries are left out if they do not fit.
 A report without this text covers all images. What counts cannot show is a `Reopening`.
 
-Screen captures are listed, but one that is added later needs no report; see `without_captures`.
+Captures and derived series are listed, but a later one needs no report; see `images_to_read`.
 """
 
 import re
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 
 from meshpacs.common.limits import MAX_VALUE_CHARACTERS
@@ -25,6 +25,18 @@ NO_IMAGES = NOTES.union(REPORT_MODALITIES)
 
 NOT_READ = NO_IMAGES | {"XC"}
 """Modalities that wait for no report: those without images, and photos."""
+
+RESULTS = frozenset({"SEG", "REG", "RWV"})
+"""Modalities of what programs compute from other images."""
+
+NEVER_READ = NOT_READ | RESULTS
+"""Modalities that need no report, whatever else the study has."""
+
+SCANS = "CT", "MR", "PT", "NM"
+"""Modalities whose series may need no report for their Image Type; see `images_to_read`."""
+
+DERIVED = "DERIVED", "SECONDARY"
+"""The beginning of such an Image Type."""
 
 SECONDARY_CAPTURE = "1.2.840.10008.5.1.4.1.1.7"
 """The SOP class of Secondary Capture, below which those with several frames are numbered."""
@@ -54,25 +66,44 @@ class Reopening(IntEnum):
     IMAGE = 3
 
 
-def without_captures(instances: Iterable[tuple[str, str, str]]) -> list[tuple[str, str]]:
-    """The `Instances` outside series of screen captures. Each given one ends with its SOP class.
+def is_capture(sop_class: str) -> bool:
+    return f"{sop_class}.".startswith(f"{SECONDARY_CAPTURE}.")
 
-    Such a series has only Secondary Captures, and the study has other images, whose modality it
-    repeats if it names any. Otherwise it is an examination, as from a frame grabber or a scanner.
-    `archive/index/reported_or_unread.py` has this rule in SQL.
+
+def images_to_read(
+    instances: Iterable[tuple[str, str, str, Sequence[object]]],
+) -> list[tuple[str, str]]:
+    """The `Instances` that need a report. Each given one ends with its SOP class and Image Type.
+
+    An unread image costs more than a needless addendum, so only these series need none:
+
+    - Secondary Captures beside images of another class, whose modality they repeat if they name
+      any. Otherwise they are an examination, as from a frame grabber or a scanner.
+    - `DERIVED` series of `SCANS` beside other images of their modality, or as Secondary Captures
+      beside any of another class. Image Type alone will not do: radiographs and ultrasound are
+      often derived, and some MR scanners call all their images derived and secondary.
+
+    Manifests have no Image Type. `archive/index/reported_or_unread.py` has this rule in SQL.
     """
-    instances = list(instances)
-    others = {
-        (series, modality)
-        for series, modality, sop_class in instances
-        if modality not in NOT_READ and not f"{sop_class}.".startswith(f"{SECONDARY_CAPTURE}.")
-    }
-    with_others = {series for series, _ in others}
-    repeated = {*UNSPECIFIC, *(modality for _, modality in others)} if others else set()
+    images = [
+        (series, modality, is_capture(sop_class), modality in SCANS and (*kind[:2],) == DERIVED)
+        for series, modality, sop_class, kind in instances
+        if modality not in NEVER_READ
+    ]
+    with_others = {series for series, _, capture, _ in images if not capture}
+    with_acquired = {series for series, _, _, derived in images if not derived}
+    others = {modality for _, modality, capture, _ in images if not capture}
+    acquired = {(modality, capture) for _, modality, capture, derived in images if not derived}
+
+    def needs_none(series: str, modality: str) -> bool:
+        if series in with_others:
+            return series not in with_acquired and (modality, False) in acquired
+        if series in with_acquired:
+            return bool(others) and modality in {*UNSPECIFIC, *others}
+        return bool(others) or (modality, True) in acquired
+
     return [
-        (series, modality)
-        for series, modality, _ in instances
-        if series in with_others or modality not in repeated
+        (series, modality) for series, modality, *_ in images if not needs_none(series, modality)
     ]
 
 

@@ -545,6 +545,18 @@ def test_a_study_is_reported_if_its_report_covers_the_images_of_all_holders(sign
     assert (match.reported, match.has_late_images, match.additions) == reading
 
 
+def test_an_owner_with_all_images_decides_although_it_lacks_a_measurement():
+    found, held = record(StudyInstanceUID="1"), (*IMAGES, entry("4", series="1.3"), REPORT)
+    other = (*IMAGES, entry("5", series="1.4", modality="PR"))
+    said = {"reported": True, "covered": 2, "owned": True, "needs_report": False}
+    rows = {
+        ANNA: (Row(found, (state("1", *held),), additions=1, **said),),
+        BERT: (Row(found, (state("1", *other),), additions=1),),
+    }
+    (match,) = merge(Level.STUDY, rows, {(ANNA, "1"): held, (BERT, "1"): other})
+    assert (match.reported, match.has_late_images, match.needs_report) == (True, False, False)
+
+
 @pytest.mark.parametrize(
     ("cause", "other", "reading"),
     [

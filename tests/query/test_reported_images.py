@@ -3,9 +3,9 @@
 from meshpacs.query.reported_images import (
     coverage_of,
     has_lost_images,
+    images_to_read,
     is_coverage,
     late_images,
-    without_captures,
 )
 
 HAD = [("1.1", "CT"), ("1.1", "CT"), ("1.2", "CT"), ("1.3", "SR"), ("1.4", "XC")]
@@ -37,6 +37,21 @@ def test_other_images_do_not_make_up_for_lost_ones():
     assert not has_lost_images([], "Another program's comment")
 
 
+def to_read(instances):
+    return images_to_read((*instance, ()) for instance in instances)
+
+
+def test_a_derived_series_of_a_scanner_needs_no_report_only_beside_one_that_does():
+    mr, capture = "1.2.840.10008.5.1.4.1.1.4", "1.2.840.10008.5.1.4.1.1.7"
+    derived = "DERIVED", "SECONDARY", "MPR"
+    original, reformat = ("1", "MR", mr, ("ORIGINAL", "PRIMARY")), ("2", "MR", mr, derived)
+    screen, colours = ("3", "MR", capture, ()), ("4", "PT", capture, derived)
+    assert images_to_read([original, reformat, colours, ("5", "SEG", "1.2", ())]) == [("1", "MR")]
+    assert images_to_read([reformat, screen, colours]) == [("2", "MR")]
+    assert images_to_read([colours]) == [("4", "PT")]
+    assert images_to_read([screen, ("6", "MR", capture, derived)]) == [("3", "MR")]
+
+
 def test_a_screen_capture_is_no_image_beside_others_unless_it_is_of_another_device():
     ct, capture = "1.2.840.10008.5.1.4.1.1.2", "1.2.840.10008.5.1.4.1.1.7"
     images = [
@@ -46,5 +61,5 @@ def test_a_screen_capture_is_no_image_beside_others_unless_it_is_of_another_devi
         ("3", "US", f"{capture}7"),
     ]
     captures = [("4", "OT", capture), ("5", "CT", f"{capture}.4")]
-    assert without_captures(images + captures) == [image[:2] for image in images]
-    assert len(without_captures([*captures, ("6", "SR", "1.2.3")])) == 3
+    assert to_read(images + captures) == [image[:2] for image in images]
+    assert len(to_read([*captures, ("6", "SR", "1.2.3")])) == 2

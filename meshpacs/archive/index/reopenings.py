@@ -6,20 +6,36 @@ records it. The next final report removes the study's rows, and so does the mark
 
 An image's row names its content, and counts only while that is visible. So it ends if the image is
 erased or moved, or if staff go back to the version that the report has covered.
+
+A late image reopens a study if its series needs a report (`images_to_read`). But a scanner's
+reformats look like a workstation's, and an ultrasound still like a screen capture. So the receiving
+node also goes by the sender: what the examining AE sends later was acquired. An unread image costs
+more than a needless addendum, so doubt reopens.
 """
 
 import sqlite3
 from collections import Counter
 from collections.abc import Collection, Iterable
 from datetime import UTC, datetime
+from typing import NamedTuple
 
+from meshpacs.archive.files.blob_store import BlobName, BlobStore
 from meshpacs.archive.index.instance_header import Header, unpack
 from meshpacs.archive.index.report_needs import end_mark, is_old_image
-from meshpacs.archive.index.reported_or_unread import FINAL_REPORTS, IS_CAPTURE_SERIES
+from meshpacs.archive.index.reported_or_unread import FINAL_REPORTS, IS_TO_READ, is_to_read
+from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Digest, Micros
 from meshpacs.dataset.attributes import Record, stripped_text, tag_of
 from meshpacs.dataset.dates import Period, parse_dt
-from meshpacs.query.reported_images import NOT_READ, Reopening, is_coverage
+from meshpacs.dataset.part10 import file_meta_of
+from meshpacs.query.reported_images import (
+    NEVER_READ,
+    SCANS,
+    UNSPECIFIC,
+    Reopening,
+    is_capture,
+    is_coverage,
+)
 
 _COVERED = 0
 """The cause in the row of a replaced version that the report has covered."""
@@ -35,34 +51,79 @@ _TIMES = (
 )
 """When an instance was made, the best source first: a reformat keeps the time of acquisition."""
 
+_WITH_STILLS = "US", "RF", "XA", "ES"
+"""Modalities that may store acquired pictures as Secondary Captures, beside their clips."""
+
+_IMAGE_TYPE = tag_of("ImageType")
+
 _REPORTS = (
-    "SELECT d.record, arrived_us, sop_uid FROM studies t CROSS JOIN instances d"  # noqa: S608
+    "SELECT d.record, arrived_us, sop_uid, e.record"  # noqa: S608
+    " FROM studies t CROSS JOIN instances d CROSS JOIN series e ON e.series = d.series"
     f" WHERE study_uid = ? AND instance IN (SELECT i.instance {FINAL_REPORTS})"
 )
 
 
-def note_image(con: sqlite3.Connection, header: Header, root: Digest, *, is_import: bool) -> None:
-    """Reopen a study if no final report covers an instance that was just received."""
-    if header.modality in NOT_READ or (is_import and is_old_image(header)):
+class _Report(NamedTuple):
+    """A final report."""
+
+    record: Record
+    arrived_us: Micros
+    sop_uid: str
+    manufacturer: str
+
+
+def note_image(
+    con: sqlite3.Connection,
+    blobs: BlobStore,
+    header: Header,
+    root: Digest,
+    *,
+    is_import: bool,
+    has_mark: bool,
+) -> None:
+    """Reopen a study if no final report covers an instance that was just received.
+
+    `has_mark` says that the study has a row in `report_needs` for `end_mark` to change.
+    """
+    if header.modality in NEVER_READ or (is_import and is_old_image(header)):
         return
-    reports = [(unpack(record), at_us) for record, at_us, _ in _reports(con, header.study_uid)]
-    if not reports or _is_capture(con, header.sop_uid):
+    reports = _reports(con, header.study_uid)
+    if not (reports or has_mark):
         return
-    # A report with counts covers only the images that were here. An import may bring it first.
-    comments = (stripped_text(record, tag_of("ImageComments")) for record, _ in reports)
-    is_uncounted = not is_import and any(map(is_coverage, comments))
+    is_acquired = not is_import and _is_acquired(con, blobs, header, reports)
+    if not (is_acquired or _is_still(header) or is_to_read(con, header.sop_uid)):
+        return
+    # The reports that cover the image unless it was made after them. An import may bring any first.
+    covering = reports
+    comments = (stripped_text(report.record, tag_of("ImageComments")) for report in reports)
+    if not is_import and any(map(is_coverage, comments)):
+        covering = []  # a report with counts covers only the images that were here
+    elif is_acquired:
+        # A router or a former archive sends both. A report without counts that this node has
+        # written is one of practice software, which has waited for the study's first image.
+        sender = _sender(con, blobs, header.sop_uid)
+        covering = [
+            report
+            for report in reports
+            if report.manufacturer == "meshpacs" or _sender(con, blobs, report.sop_uid) == sender
+        ]
     made = _made(header.record)
-    if is_uncounted or (made and all(made.first_us > _latest_us(*report) for report in reports)):
-        _add(con, header.study_uid, Reopening.IMAGE, root)
+    if all(made and made.first_us > _latest_us(report) for report in covering):
+        end_mark(con, header.study_uid)
+        if reports:
+            _add(con, header.study_uid, Reopening.IMAGE, root)
 
 
-def note_replaced(con: sqlite3.Connection, header: Header, *, old: Digest, new: Digest) -> None:
+def note_replaced(
+    con: sqlite3.Connection, blobs: BlobStore, header: Header, *, old: Digest, new: Digest
+) -> None:
     """Reopen a study in which a version with other pixels has become active."""
-    if header.modality in NOT_READ or _is_capture(con, header.sop_uid):
-        return
     uid = header.study_uid
+    reports = _reports(con, uid)
+    if not (is_to_read(con, header.sop_uid) or _is_acquired(con, blobs, header, reports)):
+        return
     end_mark(con, uid)
-    if _reports(con, uid):
+    if reports:
         known = "SELECT root FROM reopenings WHERE study_uid = ?"
         roots = {root for (root,) in con.execute(known, (uid,))}
         for cause, root in ((_COVERED, old), (Reopening.IMAGE, new)):
@@ -70,11 +131,11 @@ def note_replaced(con: sqlite3.Connection, header: Header, *, old: Digest, new: 
                 _add(con, uid, cause, root)
 
 
-def note_waiting(con: sqlite3.Connection, header: Header, active: Digest) -> None:
+def note_waiting(con: sqlite3.Connection, blobs: BlobStore, header: Header, active: Digest) -> None:
     """Reopen a study in which a doubtful version waits. The active one counts as replaced."""
     covered = header.study_uid, _COVERED, active
     con.execute("DELETE FROM reopenings WHERE study_uid = ? AND cause = ? AND root = ?", covered)
-    note_replaced(con, header, old=active, new=active)
+    note_replaced(con, blobs, header, old=active, new=active)
 
 
 def note_request(
@@ -101,7 +162,7 @@ def note_document(con: sqlite3.Connection, header: Header) -> None:
     """Remove a study's rows if an instance that was just stored is a final report."""
     uid = header.study_uid
     is_reopened = con.execute("SELECT 1 FROM reopenings WHERE study_uid = ?", (uid,)).fetchone()
-    if is_reopened and any(sop_uid == header.sop_uid for *_, sop_uid in _reports(con, uid)):
+    if is_reopened and any(report.sop_uid == header.sop_uid for report in _reports(con, uid)):
         con.execute("DELETE FROM reopenings WHERE study_uid = ?", (uid,))
 
 
@@ -138,6 +199,11 @@ def reopening_uids(con: sqlite3.Connection, study_uid: str) -> set[str]:
     return {uid for (uid,) in rows}
 
 
+def last_report_us(con: sqlite3.Connection, study_uid: str) -> Micros | None:
+    """When a study's newest final report has arrived here; None if none has."""
+    return max((report.arrived_us for report in _reports(con, study_uid)), default=None)
+
+
 def restore_reopenings(con: sqlite3.Connection, rows: Iterable[tuple[str, int, bytes]]) -> None:
     """Add recorded rows to a new index."""
     for row in rows:
@@ -152,17 +218,56 @@ def _add(con: sqlite3.Connection, study_uid: str, cause: int, root: bytes) -> No
     )
 
 
-def _reports(con: sqlite3.Connection, study_uid: str) -> list[tuple[bytes, Micros, str]]:
-    """The packed record, time of arrival and SOP Instance UID of each final report."""
-    return con.execute(_REPORTS, (study_uid,)).fetchall()
+def _reports(con: sqlite3.Connection, study_uid: str) -> list[_Report]:
+    return [
+        _Report(
+            unpack(record), at_us, sop_uid, stripped_text(unpack(series), tag_of("Manufacturer"))
+        )
+        for record, at_us, sop_uid, series in con.execute(_REPORTS, (study_uid,))
+    ]
 
 
-def _is_capture(con: sqlite3.Connection, sop_uid: str) -> bool:
-    select = (
-        "SELECT 1 FROM instances CROSS JOIN series s USING (series)"  # noqa: S608
-        f" CROSS JOIN studies t USING (study) WHERE sop_uid = ? AND {IS_CAPTURE_SERIES}"
-    )
-    return con.execute(select, (sop_uid,)).fetchone() is not None
+def _is_still(header: Header) -> bool:
+    return header.modality in _WITH_STILLS and "ORIGINAL" in header.record.get(_IMAGE_TYPE, ())
+
+
+def _is_acquired(
+    con: sqlite3.Connection, blobs: BlobStore, header: Header, reports: Iterable[_Report]
+) -> bool:
+    """Whether an image is a still, or its AE has sent images to read before the newest report.
+
+    Results and screen captures never are, as a router has one title for all its senders.
+    """
+    if _is_still(header):
+        return True
+    image_type = header.record.get(_IMAGE_TYPE, ())
+    is_of_scan = is_capture(header.sop_class) and header.modality in SCANS + UNSPECIFIC
+    is_screen = "SCREEN SAVE" in image_type or (is_of_scan and "PRIMARY" not in image_type)
+    if header.modality in NEVER_READ or is_screen:
+        return False
+    first_of_each_series = con.execute(
+        "SELECT (SELECT sop_uid FROM instances WHERE series = s.series AND own"  # noqa: S608
+        "  AND (?2 IS NULL OR arrived_us < ?2))"
+        f" FROM studies CROSS JOIN series s USING (study) WHERE study_uid = ?1 AND {IS_TO_READ}",
+        (header.study_uid, max((report.arrived_us for report in reports), default=None)),
+    ).fetchall()
+    sender = _sender(con, blobs, header.sop_uid)
+    senders = (_sender(con, blobs, sop_uid) for (sop_uid,) in first_of_each_series if sop_uid)
+    return bool(sender) and sender in senders
+
+
+def _sender(con: sqlite3.Connection, blobs: BlobStore, sop_uid: str) -> str:
+    """The AE title that has sent an instance; empty if no file on this disk says it."""
+    root, syntax, fetched, offset = con.execute(
+        "SELECT root, transfer_syntax, fetched, offset FROM instances JOIN contents USING (content)"
+        " WHERE sop_uid = ?",
+        (sop_uid,),
+    ).fetchone()
+    try:
+        with blobs.open_local(BlobName(root, syntax, fetched=bool(fetched))) as file:
+            return file_meta_of(file.read(offset)).source
+    except (OSError, MeshError):
+        return ""
 
 
 def _made(record: Record) -> Period | None:
@@ -171,8 +276,8 @@ def _made(record: Record) -> Period | None:
     return next(filter(None, map(parse_dt, texts)), None)
 
 
-def _latest_us(report: Record, arrived_us: Micros) -> int:
+def _latest_us(report: _Report) -> int:
     """The latest local time at which a report can have been made."""
-    at = datetime.fromtimestamp(arrived_us / SECOND, UTC).astimezone()
-    periods = _made(report), parse_dt(f"{at:%Y%m%d%H%M%S}")
+    at = datetime.fromtimestamp(report.arrived_us / SECOND, UTC).astimezone()
+    periods = _made(report.record), parse_dt(f"{at:%Y%m%d%H%M%S}")
     return min(period.last_us for period in periods if period)

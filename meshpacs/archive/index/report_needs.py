@@ -16,24 +16,30 @@ from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.reported_or_unread import (
     COVERED,
     IMAGE_COUNT,
-    IS_CAPTURE_SERIES,
+    IS_REOPENED,
     IS_REPORTED,
-    REOPENED,
+    is_to_read,
 )
 from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.dataset.attributes import first_text, tag_of
 from meshpacs.dataset.dates import DAY_US, parse_da
-from meshpacs.query.reported_images import NOT_READ, PRIOR_DAYS
+from meshpacs.query.reported_images import NOT_READ, NOTES, PRIOR_DAYS
 
 FIRST_DAY = date(1981, 1, 1).toordinal()
 """Earlier dates are placeholders, or come from a clock that was reset."""
 
 _ALL_IMAGES = f"(SELECT total({IMAGE_COUNT}) FROM studies t WHERE t.study_uid = n.study_uid)"  # noqa: S608
 
+# The first test spares most studies a look at their series.
+_HAS_GROWN = (
+    "n.images < (SELECT total(instance_count) FROM studies WHERE study_uid = n.study_uid)"  # noqa: S608
+    f" AND n.images < {_ALL_IMAGES}"
+)
+
 NEEDS_REPORT = (
-    f"CASE WHEN {REOPENED} THEN 1 ELSE"  # noqa: S608
-    f" (SELECT CASE WHEN n.images < {_ALL_IMAGES} THEN 1 WHEN mark NOT NULL THEN mark"
+    f"CASE WHEN {IS_REOPENED} THEN 1 ELSE"  # noqa: S608
+    f" (SELECT CASE WHEN {_HAS_GROWN} THEN 1 WHEN mark NOT NULL THEN mark"
     f" WHEN is_due THEN 1 WHEN t.study_date < imported_day - {PRIOR_DAYS}"
     f" AND {COVERED} IS NULL THEN 0 END FROM report_needs n WHERE n.study_uid = t.study_uid) END"
 )
@@ -44,18 +50,28 @@ _END_MARK = "UPDATE report_needs SET is_due = 1, mark = NULL WHERE (NOT is_due O
 
 
 def is_owned(node: NodeId, predecessors: Iterable[NodeId]) -> str:
-    """SQL: this node owns the study `t`. Additions to another clinic's study do not count.
+    """SQL: this node owns the study `t`. Additions and measurements do not count.
 
     Unlike for `Ownership.owns`, an erased part counts, and a mark in another's manifest does not.
     """
     origins = ", ".join(f"x'{owner.hex()}'" for owner in (node, *predecessors))
     received = is_received(study="t", node=f"x'{node.hex()}'")
+    instances = (
+        "SELECT 1 FROM series CROSS JOIN instances USING (series)"  # noqa: S608
+        f" WHERE series.study = t.study AND {received}"
+    )
+    manifests = (
+        "SELECT 1 FROM manifests m INDEXED BY manifests_study WHERE m.study_uid = t.study_uid"
+    )
+    has_only_notes = (
+        f"EXISTS ({manifests} AND origin NOT IN ({origins})) AND EXISTS ({instances})"
+        f" AND NOT EXISTS ({instances} AND modality NOT IN {(*sorted(NOTES),)})"
+    )
     return (
-        "(t.study IN received_studies AND EXISTS (SELECT 1 FROM series"  # noqa: S608
-        f" CROSS JOIN instances USING (series) WHERE series.study = t.study AND {received})"
-        " OR EXISTS (SELECT 1 FROM manifests m INDEXED BY manifests_study"
-        f" WHERE m.study_uid = t.study_uid AND origin IN ({origins}) AND NOT EXISTS (SELECT 1"
-        "  FROM added_series a WHERE a.study_uid = t.study_uid AND signer = origin AND is_all)))"
+        f"(t.study IN received_studies AND EXISTS ({instances}) AND NOT ({has_only_notes})"  # noqa: S608
+        f" OR EXISTS ({manifests} AND origin IN ({origins}) AND NOT EXISTS (SELECT 1"
+        "  FROM added_series a WHERE a.study_uid = t.study_uid AND signer = origin AND is_all)"
+        f"  AND NOT (origin = x'{node.hex()}' AND {has_only_notes})))"
     )
 
 
@@ -72,7 +88,7 @@ class ReportNeed(NamedTuple):
 def need_after_import(con: sqlite3.Connection, header: Header) -> ReportNeed | None:
     """The row that a study gets with an instance that is about to be imported.
 
-    None unless it is an old image, and the study has only such images.
+    None unless it is an old image, and the study has only such images. `save_imported` counts it.
     """
     today = _today()
     if header.modality in NOT_READ or not is_old_image(header):
@@ -86,10 +102,10 @@ def need_after_import(con: sqlite3.Connection, header: Header) -> ReportNeed | N
     if has_losses:
         return None
     if not images and counted is None:
-        return ReportNeed(header.study_uid, 1, today)
+        return ReportNeed(header.study_uid, 0, today)
     if imported_day is None or imported_day < today - PRIOR_DAYS or counted < images:
         return None
-    return ReportNeed(header.study_uid, int(images) + 1, imported_day, bool(is_due or mark))
+    return ReportNeed(header.study_uid, int(images), imported_day, bool(is_due or mark))
 
 
 def _today() -> int:
@@ -117,20 +133,22 @@ def save_need(con: sqlite3.Connection, need: ReportNeed) -> None:
     )
 
 
+def save_imported(con: sqlite3.Connection, need: ReportNeed) -> None:
+    """Store a row with the present count. One image can make its whole series need a report."""
+    count = f"SELECT {_ALL_IMAGES} FROM (SELECT ? AS study_uid) n"  # noqa: S608
+    (images,) = con.execute(count, (need.study_uid,)).fetchone()
+    save_need(con, need._replace(images=int(images)))
+
+
 def end_mark(con: sqlite3.Connection, study_uid: str) -> None:
     """Let a study wait for a report, although it was marked, or old at its import."""
     con.execute(f"{_END_MARK} AND study_uid = ?", (study_uid,))
 
 
 def end_mark_for(con: sqlite3.Connection, header: Header) -> None:
-    """Do as `end_mark` if an instance that was just stored is an image, and no screen capture."""
-    if header.modality not in NOT_READ:
-        con.execute(
-            f"{_END_MARK} AND study_uid = ? AND NOT EXISTS (SELECT 1 FROM instances"  # noqa: S608
-            " CROSS JOIN series s USING (series) CROSS JOIN studies t USING (study)"
-            f" WHERE sop_uid = ? AND {IS_CAPTURE_SERIES})",
-            (header.study_uid, header.sop_uid),
-        )
+    """Do as `end_mark` if an instance that was just stored needs a report."""
+    if header.modality not in NOT_READ and is_to_read(con, header.sop_uid):
+        end_mark(con, header.study_uid)
 
 
 def set_marks(

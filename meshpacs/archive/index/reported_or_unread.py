@@ -10,10 +10,12 @@ from meshpacs.archive.index.instance_header import pack
 from meshpacs.dataset.attributes import tag_of
 from meshpacs.query.reported_images import (
     COVERS,
+    DERIVED,
     KEY_CHARACTERS,
+    NEVER_READ,
     NO_IMAGES,
-    NOT_READ,
     REPORT_MODALITIES,
+    SCANS,
     SECONDARY_CAPTURE,
     UNSPECIFIC,
     Reopening,
@@ -71,31 +73,54 @@ _IS_RESULT = "(SELECT hex(root) FROM contents c WHERE c.content = i.content) IN 
 FINAL_REPORTS = f"{_DOCUMENTS} AND NOT {_IS_RESULT}"
 """SQL from `FROM` on: the final reports `i` of the study `t`."""
 
-_MAY_HAVE_CAPTURES = f"instr(t.sop_classes, '{SECONDARY_CAPTURE}')"
-_IS_OTHER_CLASS = f"k.sop_class || '.' NOT GLOB '{SECONDARY_CAPTURE}.*'"
+_IS_CAPTURE = f"k.sop_class || '.' GLOB '{SECONDARY_CAPTURE}.*'"
+_IS_DERIVED = f"k.modality IN {SCANS} AND instr(k.record, x'{pack({0: DERIVED})[3:].hex()}')"
+_MODALITY = "(SELECT modality FROM instances WHERE series = s.series)"
 
-IS_CAPTURE_SERIES = (
-    f"CASE WHEN {_MAY_HAVE_CAPTURES} THEN NOT EXISTS"  # noqa: S608
-    f" (SELECT 1 FROM instances k WHERE k.series = s.series AND {_IS_OTHER_CLASS})"
-    " AND EXISTS (SELECT 1 FROM series o CROSS JOIN instances k USING (series)"
-    f" WHERE o.study = s.study AND {_IS_OTHER_CLASS} AND k.modality NOT IN {(*sorted(NOT_READ),)}"
-    " AND (SELECT modality FROM instances WHERE series = s.series)"
-    f" IN (k.modality, {', '.join(map(repr, UNSPECIFIC))})) ELSE 0 END"
-)
-"""SQL: the series `s` of the study `t` has screen captures; see `without_captures`."""
 
-_IMAGES = (
-    f"FROM series s WHERE s.study = t.study AND NOT ({_is_series_of(NOT_READ)})"
-    f" AND NOT {IS_CAPTURE_SERIES}"
+def _has_only(condition: str) -> str:
+    """SQL: each instance `k` of the series `s` fulfils a condition."""
+    return f"NOT EXISTS (SELECT 1 FROM instances k WHERE k.series = s.series AND NOT ({condition}))"  # noqa: S608
+
+
+def _is_beside(condition: str) -> str:
+    """SQL: an image `k` in the study of the series `s` fulfils a condition."""
+    return (
+        "EXISTS (SELECT 1 FROM series o CROSS JOIN instances k USING (series)"  # noqa: S608
+        f" WHERE o.study = s.study AND ({condition}) AND modality NOT IN {(*sorted(NEVER_READ),)})"
+    )
+
+
+_IS_ACQUIRED = f"k.modality = {_MODALITY} AND NOT ({_IS_DERIVED})"
+_IS_REPEATED = f"{_MODALITY} IN (k.modality, {', '.join(map(repr, UNSPECIFIC))})"
+_IS_IMAGE_SERIES = f"NOT ({_is_series_of(NEVER_READ)})"
+
+IS_TO_READ = (
+    f"({_IS_IMAGE_SERIES} AND NOT CASE WHEN NOT {_has_only(_IS_CAPTURE)}"
+    f" THEN {_has_only(_IS_DERIVED)} AND {_is_beside(f'NOT {_IS_CAPTURE} AND {_IS_ACQUIRED}')}"
+    f" WHEN {_has_only(_IS_DERIVED)} THEN {_is_beside(f'NOT {_IS_CAPTURE} OR {_IS_ACQUIRED}')}"
+    f" ELSE {_is_beside(f'NOT {_IS_CAPTURE} AND {_IS_REPEATED}')} END)"
 )
+"""SQL: the series `s` needs a report; see `images_to_read`. It reads all of a derived series."""
+
+_SERIES = "FROM series s WHERE s.study = t.study"
 _COVERED = _number_after(f"'{COVERS}'")
 _KEY = f"substr(s.series_uid, -{KEY_CHARACTERS})"
 _IN_SERIES = _number_after(f"' ' || {_KEY} || '='")
-_IS_WHOLE = (
-    f"{_COVERED} >= (SELECT total(s.instance_count) {_IMAGES})"
-    f" AND NOT (instr(i.record, CAST(' images. ' AS BLOB)) AND EXISTS (SELECT 1 {_IMAGES}"
-    f" GROUP BY {_KEY} HAVING sum(s.instance_count) > coalesce({_IN_SERIES}, 0)))"
-)
+
+
+def _covers(condition: str) -> str:
+    """SQL: the report `i` covers the series `s` of the study `t` that fulfil a condition."""
+    series = f"{_SERIES} AND {condition}"
+    return (
+        f"{_COVERED} >= (SELECT total(s.instance_count) {series})"
+        f" AND NOT (instr(i.record, CAST(' images. ' AS BLOB)) AND EXISTS (SELECT 1 {series}"
+        f" GROUP BY {_KEY} HAVING sum(s.instance_count) > coalesce({_IN_SERIES}, 0)))"
+    )
+
+
+# The first test spares most studies a look at their instances.
+_IS_WHOLE = f"CASE WHEN {_covers(_IS_IMAGE_SERIES)} THEN 1 ELSE {_covers(IS_TO_READ)} END"
 
 _REOPENING = (
     "(SELECT max(cause) FROM reopenings o WHERE o.study_uid = t.study_uid AND cause"  # noqa: S608
@@ -108,11 +133,13 @@ _IS_COVERED = (
     f" {FINAL_REPORTS})"
 )
 
-REOPENED = (
-    f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN CASE WHEN {_REOPENING} NOT NULL"
-    f" AND EXISTS (SELECT 1 {FINAL_REPORTS})"
-    f" THEN iif({_IS_COVERED}, {_REOPENING}, {Reopening.IMAGE:d}) END END"
+IS_REOPENED = (
+    f"CASE WHEN {_may_have(REPORT_MODALITIES)} THEN {_REOPENING} NOT NULL"
+    f" AND EXISTS (SELECT 1 {FINAL_REPORTS}) END"
 )
+"""SQL: `REOPENED` is not NULL. That is nested too deeply for a condition in SQLite's parser."""
+
+REOPENED = f"CASE WHEN {IS_REOPENED} THEN iif({_IS_COVERED}, {_REOPENING}, {Reopening.IMAGE:d}) END"
 """SQL: `Row.reopened` of the study `t`; see `reopenings.py`."""
 
 IS_REPORTED = (
@@ -126,11 +153,14 @@ COVERED = (
 )
 """SQL: the number of images that a report of the study `t` covers, if one says so."""
 
-IMAGE_COUNT = (
-    f"CASE WHEN {_may_have(NOT_READ)} OR {_MAY_HAVE_CAPTURES}"
-    f" THEN (SELECT total(s.instance_count) {_IMAGES}) ELSE t.instance_count END"
-)
+IMAGE_COUNT = f"(SELECT total(s.instance_count) {_SERIES} AND {IS_TO_READ})"
 """SQL: the number of images of the study `t` that need a report."""
+
+HAS_IMAGES = (
+    f"CASE WHEN {_may_have(NEVER_READ)} THEN EXISTS (SELECT 1 {_SERIES} AND {_IS_IMAGE_SERIES})"
+    " ELSE t.instance_count > 0 END"
+)
+"""SQL: `IMAGE_COUNT` is not 0. Captures and derived series need no report only beside others."""
 
 READING = (
     f"{IS_REPORTED}, CASE WHEN {_may_have(NO_IMAGES)} THEN (SELECT sum(s.instance_count)"  # noqa: S608
@@ -145,6 +175,22 @@ WITH_COPIED_DOCUMENTS = (
     f"  AND NOT instr(record, CAST('{COVERS}' AS BLOB)))"
 )
 """SQL: the studies with a copy of what looks like a final report, and may be a program's."""
+
+
+def is_to_read(con: sqlite3.Connection, sop_uid: str) -> bool:
+    """Whether an instance is in a series that needs a report."""
+    select = "SELECT 1 FROM instances CROSS JOIN series s USING (series) WHERE sop_uid = ?"
+    return con.execute(f"{select} AND {IS_TO_READ}", (sop_uid,)).fetchone() is not None
+
+
+def series_to_read(con: sqlite3.Connection, study_uid: str) -> set[str]:
+    """The UIDs of a study's series that need a report."""
+    rows = con.execute(
+        "SELECT series_uid FROM studies CROSS JOIN series s USING (study)"  # noqa: S608
+        f" WHERE study_uid = ? AND {IS_TO_READ}",
+        (study_uid,),
+    )
+    return {uid for (uid,) in rows}
 
 
 def report_uids(con: sqlite3.Connection, study_uid: str) -> list[str]:

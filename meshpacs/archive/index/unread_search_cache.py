@@ -12,11 +12,11 @@ from threading import Lock
 from meshpacs.archive.index import reopenings
 from meshpacs.archive.index.database import IndexDatabase
 from meshpacs.archive.index.report_needs import NEEDS_REPORT, is_owned, set_marks
-from meshpacs.archive.index.reported_or_unread import COVERED, IMAGE_COUNT, IS_REPORTED
+from meshpacs.archive.index.reported_or_unread import COVERED, HAS_IMAGES, IS_REPORTED
 from meshpacs.common.ids import NodeId
 from meshpacs.query.reported_images import Reopening
 
-WAITS = f"coalesce({NEEDS_REPORT}, {IMAGE_COUNT} > 0)"
+WAITS = f"coalesce({NEEDS_REPORT}, {HAS_IMAGES})"
 """SQL: the study `t` waits for a report unless it has one."""
 
 IS_NO_PRIOR = f"coalesce({NEEDS_REPORT}, {COVERED} NOT NULL)"

@@ -20,7 +20,7 @@ from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import Header, pack
 from meshpacs.archive.index.patient_and_study_rows import add_to_series
 from meshpacs.archive.index.program_results import mark_received
-from meshpacs.archive.index.report_needs import end_mark_for, need_after_import, save_need
+from meshpacs.archive.index.report_needs import end_mark_for, need_after_import, save_imported
 from meshpacs.archive.index.returned_instances import HAS_ERASED_NAMES, HAS_RETURNED, note_returned
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.common.clock import wall_us
@@ -98,10 +98,10 @@ def add_instance(
     content = add_content(tx, blobs, written)
     outcome = add_row(
         tx, written.header, content, own=written.own, came_from=written.came_from,
-        received=written if is_received else None,
+        received=written if is_received else None, blobs=blobs,
     )  # fmt: skip
     if need is not None and outcome is StoreOutcome.STORED:
-        save_need(tx.con, need)
+        save_imported(tx.con, need)
     return StoreResult(outcome, written.entry, written.header.study_uid)
 
 
@@ -187,10 +187,12 @@ def add_row(
     own: bool,
     came_from: str,
     received: WrittenInstance | None = None,
+    blobs: BlobStore | None = None,
 ) -> StoreOutcome:
     """Make an instance visible if its SOP Instance UID is free, else add a conflict.
 
-    It is given as `received` if it has just been sent or imported, and not fetched or restored.
+    It is given as `received`, with the `blobs`, if it has just been sent or imported, and not
+    fetched or restored.
     """
     if own and header.sop_class == KEY_OBJECT_SELECTION:
         row = header.sop_uid, header.study_uid, came_from
@@ -213,9 +215,11 @@ def add_row(
                 end_mark_for(tx.con, header)
             if has_documents and header.modality in REPORT_MODALITIES:
                 reopenings.note_document(tx.con, header)
-            elif has_documents and received:
+            elif (has_documents or has_need) and received and blobs:
                 root = received.content.root
-                reopenings.note_image(tx.con, header, root, is_import=received.is_import)
+                reopenings.note_image(
+                    tx.con, blobs, header, root, is_import=received.is_import, has_mark=has_need
+                )
         if is_repair:
             tx.con.execute(
                 "UPDATE instances SET arrived_us = lost.arrived_us FROM lost_arrivals AS lost"

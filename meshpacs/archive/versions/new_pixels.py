@@ -100,7 +100,7 @@ def activate_new_pixels(storage: Storage) -> bool:
             tx.con.execute("DELETE FROM new_versions WHERE conflict = ?", (conflict.number,))
         for conflict in reopening:
             if header := headers.get(conflict.visible.number):  # else it was removed meanwhile
-                note_waiting(tx.con, header, conflict.visible.content.root)
+                note_waiting(tx.con, storage.blobs, header, conflict.visible.content.root)
         for conflict in newer:
             if replace_pixels(storage, tx, conflict, headers):
                 row = conflict.number, conflict.came_from
@@ -121,7 +121,9 @@ def replace_pixels(
     """Call `exchange` for versions with different pixels, and reopen their study."""
     if is_exchanged := exchange(storage, tx, conflict, headers):
         old, new = conflict.visible, conflict.aside
-        note_replaced(tx.con, headers[old.number], old=old.content.root, new=new.content.root)
+        note_replaced(
+            tx.con, storage.blobs, headers[old.number], old=old.content.root, new=new.content.root
+        )
     return is_exchanged
 
 

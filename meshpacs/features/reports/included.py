@@ -17,7 +17,7 @@ from meshpacs.features.reports.views import ReportStatus, ReportView
 from meshpacs.json_xml.json_reader import Json
 from meshpacs.json_xml.keywords import text_in
 from meshpacs.node.outgoing.gate import OpenStudy
-from meshpacs.query.reported_images import NO_IMAGES, has_lost_images, late_images, without_captures
+from meshpacs.query.reported_images import NO_IMAGES, has_lost_images, late_images
 
 _LOST_IMAGES = phrase(
     "Some images that this text covers were moved or erased since, or are not available. "
@@ -105,16 +105,14 @@ def included_reports(study: OpenStudy, entries: Sequence[InstanceEntry]) -> Incl
     ]
     wanted = key_image_uids(reports)
     metadata = study.instance_metadata([entry for entry in entries if entry.sop_uid in wanted])
-    instances = without_captures(
-        (entry.series_uid, entry.modality, entry.sop_class) for entry in study.entries()
-    )
+    instances = [(entry.series_uid, entry.modality) for entry in study.images_to_read()]
     late = late_images(instances, (report.coverage for report in reports))
     return IncludedReports(
         reports=reports,
         images=by_uid(document for _, document in metadata.instances()),
         continued=frozenset(report.uid for report in every[: max(left_out, default=0)]),
         with_lost_images=with_lost_images(reports, study.entries()),
-        has_no_images=all(modality in NO_IMAGES for _, modality in instances),
+        has_no_images=all(entry.modality in NO_IMAGES for entry in study.entries()),
         has_late_images=bool(late) or study.has_reopening_images(),
         with_replaced_images=frozenset(
             report.uid

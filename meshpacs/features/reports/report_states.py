@@ -23,6 +23,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.features.reports.absent_owners import Absent, AbsentOwners, absent_among
 from meshpacs.features.reports.reports import Reports
+from meshpacs.features.reports.store import ReportStore
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.person import study_uid_of
 from meshpacs.node.search.sorted_page import FoundStudies
@@ -30,7 +31,7 @@ from meshpacs.node.service import NodeService
 from meshpacs.query.merge import Match
 from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import NO_STUDY, OwnQuery, Query
-from meshpacs.query.reported_images import NOT_READ, PRIOR_DAYS
+from meshpacs.query.reported_images import NEVER_READ, PRIOR_DAYS
 from meshpacs.query.typed_search import TypedSearch
 
 MODALITIES = tag_of("ModalitiesInStudy")
@@ -42,6 +43,7 @@ class ReportStates(Frozen):
     _node: NodeService
     _wanted: str
     """One of `FILTERS`, or empty."""
+    _store: ReportStore
     _drafted: set[str]
     _signed: set[str]
     _absent_owners: AbsentOwners
@@ -53,19 +55,20 @@ class ReportStates(Frozen):
         store = reports.store
         drafted = await store.studies(signed=False)
         signed = await store.studies(signed=True)
-        return cls(node, wanted, drafted, signed, reports.absent_owners)
+        return cls(node, wanted, store, drafted, signed, reports.absent_owners)
 
     @property
     def unlisted_drafts(self) -> set[str]:
         """The studies with a draft, if the filter is *Unread*, which does not list them."""
         return self._drafted if self._wanted == ReportState.UNREAD else set()
 
-    async def of(self, matches: Iterable[Match]) -> dict[str, ReportState]:
+    async def of(self, matches: Collection[Match]) -> dict[str, ReportState]:
         """The states of the matches of a sorted query, by UID.
 
         A study that has no report and waits for none is left out. A draft takes precedence over
-        a report, so that no addendum is forgotten, but not over new images.
+        an earlier report, so that no addendum is forgotten, but not over new images.
         """
+        drafted = self._drafted - await self._with_outdated_drafts(matches)
         states: dict[str, ReportState] = {}
         oldest = _first_recent_day()
         old = []
@@ -77,22 +80,22 @@ class ReportStates(Frozen):
                 continue  # the study's other patient still lacks a report
             patient = match.record.get(PATIENT_ID), match.record.get(PATIENT_NAME)
             is_second = patients.setdefault(uid, patient) != patient
-            if match.needs_report is False and uid not in self._drafted:
+            if match.needs_report is False and uid not in drafted:
                 if is_second:
                     states.pop(uid, None)
                 elif match.reported or uid in self._signed:
                     states[uid] = ReportState.REPORTED
-            elif is_second and uid not in self._drafted:
+            elif is_second and uid not in drafted:
                 states[uid] = ReportState.UNREAD  # even if one of the two has only a document
             elif match.has_late_images and uid not in self._signed:
                 states[uid] = ReportState.INCOMPLETE
-            elif uid in self._drafted:
+            elif uid in drafted:
                 states[uid] = ReportState.DRAFT
             elif match.reported or uid in self._signed:
                 states[uid] = ReportState.REPORTED
             elif match.needs_report:
                 states[uid] = ReportState.UNREAD
-            elif not (modalities and modalities <= NOT_READ):
+            elif not (modalities and modalities <= NEVER_READ):
                 states[uid] = ReportState.UNREAD
                 # The lower bound leaves out studies without a date.
                 if "00000001" < moment_of(match.record) < oldest:
@@ -100,6 +103,24 @@ class ReportStates(Frozen):
         for uid in await self._from_elsewhere(old):
             states.pop(uid, None)
         return states
+
+    async def _with_outdated_drafts(self, matches: Iterable[Match]) -> set[str]:
+        """The reported studies whose drafts were all saved before the newest report was here.
+
+        The report panel fetches the reports, so whoever writes an addendum has them here.
+        """
+        context = self._node.context
+        outdated = set[str]()
+        reported = {study_uid_of(match) for match in matches if match.reported} | self._signed
+        for uid in reported & self._drafted:
+            times = [row.report.signed_us for row in await self._store.signed(uid)]
+            times += filter(
+                None, [await context.executor.read(context.archive.last_report_us, uid)]
+            )
+            drafts = await self._store.drafts(uid)
+            if not times or all(draft.saved_us < max(times) for draft in drafts):
+                outdated.add(uid)
+        return outdated
 
     async def shown(self, matches: Collection[Match], absent: Absent) -> dict[str, ReportState]:
         """Like `of`, but a state is unknown if the `absent` members may know a later one."""
@@ -112,9 +133,9 @@ class ReportStates(Frozen):
         return states | dict.fromkeys(doubtful & states.keys(), ReportState.UNKNOWN)
 
     async def _from_elsewhere(self, matches: Iterable[Match]) -> list[str]:
-        """The UIDs of those studies that only other clinics own."""
+        """The UIDs of those studies whose images only other clinics own."""
         context = self._node.context
-        owns = self._node.ownership.owns
+        owns = self._node.ownership.owns_images
         uids = [study_uid_of(match) for match in matches if context.node not in match.owners]
         if not (uids and context.other_archives()):
             return []

@@ -70,6 +70,7 @@ from meshpacs.node.search.finder import PATIENT_WAIT_S, Finder
 from meshpacs.node.search.match_pages import all_matches
 from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match
+from meshpacs.query.order import NEWEST_FIRST
 from meshpacs.query.query import Query, Status
 from meshpacs.query.reported_images import (
     NO_IMAGES,
@@ -77,6 +78,7 @@ from meshpacs.query.reported_images import (
     NOTES,
     REPORT_MODALITIES,
     coverage_of,
+    late_images,
 )
 
 DELIVERY_S = 3.0
@@ -126,8 +128,8 @@ class Reports(Component):
     async def whole(self, study_uid: str) -> IncludedReports:
         """Like `of_study`, with key images and warnings: for whatever shows a report to a user.
 
-        Late and replaced images are known only from this archive. No image is called late while
-        the archive lacks a report, which may cover it.
+        Late and replaced images are known only if this archive has them. No image is called late
+        while the archive lacks a report, which may cover it.
         """
         found = await self.of_study(study_uid)
         reports = found.reports
@@ -142,6 +144,10 @@ class Reports(Component):
                 metadata = await self._retrievals.find_metadata(study_uid, instances=uids)
                 images = by_uid(metadata.documents())
         entries = await read(self._archived.entries, study_uid) if reports else {}
+        instances = [(entry.series_uid, entry.modality) for entry in entries.values()]
+        is_late = here.has_late_images
+        if not is_late and late_images(instances, (report.coverage for report in reports)):
+            is_late = await self.is_reopened_elsewhere(study_uid)
         return IncludedReports(
             reports=reports,
             images=images,
@@ -150,8 +156,17 @@ class Reports(Component):
             has_no_images=found.has_no_images,
             with_lost_images=with_lost_images(reports, entries.values()),
             with_replaced_images=here.with_replaced_images,
-            has_late_images=here.has_late_images and len(here.reports) >= len(reports),
+            has_late_images=is_late and len(here.reports) >= len(reports),
         )
+
+    async def is_reopened_elsewhere(self, study_uid: str) -> bool:
+        """Whether another clinic's study has new images. Only its owner knows a series' sender."""
+        if not await self._context.executor.read(self._ownership.owns_images, study_uid):
+            query = Query(Level.STUDY, ((STUDY_INSTANCE_UID, (study_uid,)),), order=NEWEST_FIRST)
+            with suppress(MeshError), without_names():
+                found = await self._finder.find_quickly(query)
+                return any(match.has_late_images for match in found.matches)
+        return False
 
     async def of_study(self, study_uid: str) -> StudyReports:
         """A study's reports at the clinics that answer, and then the undelivered ones.

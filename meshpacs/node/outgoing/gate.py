@@ -366,6 +366,11 @@ class OpenStudy:
         """Those of the instances that are a program's results, and not reports."""
         return self._executor.archive.program_results(entries)
 
+    def images_to_read(self) -> list[InstanceEntry]:
+        """Those of `entries` that need a report."""
+        series = self._executor.archive.series_to_read(self.uid)
+        return [entry for entry in self.entries() if entry.series_uid in series]
+
     def has_reopening_images(self) -> bool:
         """Whether this archive has recorded that some of `entries` came after the report."""
         series = self._executor.archive.reopening_images(self.uid)

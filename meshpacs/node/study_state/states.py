@@ -33,6 +33,7 @@ from meshpacs.node.study_state.views import (
     StudyStateView,
 )
 from meshpacs.query.query import Status
+from meshpacs.query.reported_images import NOTES
 
 MISSING_SHOWN = 100
 
@@ -90,11 +91,19 @@ class StudyStates(Component):
         return complete
 
     async def known_owners(self, study_uid: str) -> set[NodeId]:
-        """The owners of a study, as far as this node knows them without asking a member."""
+        """The owners of a study, as far as this node knows them without asking a member.
+
+        A clinic that has only saved measurements is left out.
+        """
         ownership = self._ownership
 
         def read() -> set[NodeId]:
-            return ownership.known_owners(study_uid) if ownership.knows_owners(study_uid) else set()
+            owners = (
+                ownership.known_owners(study_uid) if ownership.knows_owners(study_uid) else set()
+            )
+            parts = ownership.parts(study_uid) if len(owners) > 1 else {}
+            measuring = {node for node in parts if all(e.modality in NOTES for e in parts[node])}
+            return owners - measuring or owners
 
         return await self._context.executor.read(read)
 

@@ -87,11 +87,11 @@ async def test_an_image_in_place_of_an_erased_one_reopens_the_study_at_all_clini
     assert await state(nord) == await state(sued) == "reported"
 
 
-async def test_only_an_image_made_after_another_programs_report_reopens_the_study(nord):
+async def test_another_programs_report_covers_what_a_further_ae_has_made_before_it(nord):
     await store(nord, "RIS", foreign_report(**made("20200101", "1200")))
-    await store(nord, "CT1", image(2, **made("20200101", "1159")), image(3))
+    await store(nord, "CT2", image(2, **made("20200101", "1159")), image(3))
     assert await state(nord) == "reported"
-    await store(nord, "CT1", image(4, **made("20200101", "1201")))
+    await store(nord, "CT2", image(4, **made("20200101", "1201")))
     assert await state(nord) == "incomplete"
     await nord.service.erasures.erase("1.1", "faulty", series=["1.1.4"], confirmed=True)
     assert await state(nord) == "reported"

@@ -1,7 +1,7 @@
 """The quick look: shows the images of a study in the browser, also beside those of priors."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -15,7 +15,7 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId, short
 from meshpacs.common.logger import log
 from meshpacs.dataset import attributes
-from meshpacs.dataset.attributes import Level, first_text, stripped_text, tag_of
+from meshpacs.dataset.attributes import Level, Record, first_text, stripped_text, tag_of
 from meshpacs.dataset.person_names import readable_names
 from meshpacs.dataset.uids import uid_from
 from meshpacs.features.reports.documents import ADDENDUM, DESCRIPTIONS, WITHDRAWN_ADDENDUM
@@ -35,7 +35,7 @@ from meshpacs.query.delivery import is_uid
 from meshpacs.query.merge import Match, QueryResult, reading_order
 from meshpacs.query.order import NEWEST_FIRST, moment_of
 from meshpacs.query.query import Query
-from meshpacs.query.reported_images import REPORT_MODALITIES, late_images, without_captures
+from meshpacs.query.reported_images import REPORT_MODALITIES, images_to_read, late_images
 from meshpacs.web.admin_json import EventStream
 from meshpacs.web.page.mesh.copies_drawing import draw_holders
 from meshpacs.web.page.study_rows import (
@@ -352,21 +352,7 @@ class Images(Views):
         shown = [match for match in result.matches if not _is_state(match)] or result.matches
         by_uid = {_uid(match): match for match in shown}
         stacks = arrange(match.record for match in shown)
-        # A report's Image Comments say which images it covers.
-        documents = [stack for stack in stacks if stack.kind is not Kind.IMAGE]
-        comments = [
-            text(entry.record, "ImageComments")
-            for stack in documents
-            for entry in stack.entries
-            if text(entry.record, "Modality") in REPORT_MODALITIES
-        ]
-        kinds = (
-            (stack.uid, text(entry.record, "Modality"), text(entry.record, "SOPClassUID"))
-            for stack in stacks
-            for entry in stack.entries
-        )
-        late = late_images(without_captures(kinds), comments) if comments else Counter[str]()
-        late |= reopening or Counter()
+        late = _late_images([match.record for match in result.matches]) | (reopening or Counter())
         for stack in stacks:
             matches = [by_uid[entry.uid] for entry in stack.entries]
             keys = [(match.origin, *map(match.record.get, OF_PATIENT)) for match in matches]
@@ -499,6 +485,19 @@ def _count(studies: QueryResult) -> int:
 
 def _uid(match: Match) -> str:
     return first_text(match.record, attributes.SOP_INSTANCE_UID)
+
+
+def _late_images(records: Sequence[Record]) -> Counter[str]:
+    """For each series, how many images no report covers, by the reports' Image Comments."""
+    reports = (record for record in records if text(record, "Modality") in REPORT_MODALITIES)
+    if not (comments := [text(report, "ImageComments") for report in reports]):
+        return Counter()
+    kinds = (
+        (text(record, "SeriesInstanceUID"), text(record, "Modality"), text(record, "SOPClassUID"),
+         record.get(tag_of("ImageType"), ()))
+        for record in records
+    )  # fmt: skip
+    return late_images(images_to_read(kinds), comments)
 
 
 def _is_state(match: Match) -> bool:
