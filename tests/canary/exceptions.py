@@ -100,6 +100,7 @@ NOT_PLANTED = {
     "It needs a migration, whose list stays as the record of what the old archive had.": (
         "GET /settings/migration/report",
     ),
+    "It needs two versions of an image, and has only pixels.": ("GET /conflicts/{study}/{root}",),
     "It needs a retention period, which would forbid the erasure.": ("GET /v1/expired",),
     "It has no column for a patient.": (
         "table channels of results.sqlite",

@@ -182,6 +182,18 @@ async def test_a_study_that_is_kept_on_the_page_is_reported_only_for_erased_imag
         assert await reported(node) == [(Health.DEGRADED, "ROUTER")]
 
 
+async def test_no_picture_of_a_withheld_studys_versions_is_shown(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        node = await after_erasure(mesh)
+        await send(node, "ROUTER", 1)
+        await send(node, "VIEWER", 1, pixels=b"\0\0")
+        (pair,) = node.context.archive.versions.pairs(STUDY)
+        user = Browser(node.service, tmp_path / "web", UserRole.ADMINISTRATOR)
+        await user.sign_in()
+        reply = await user.get(f"/conflicts/{STUDY}/{pair.inactive.root.hex()}")
+        assert b"No clinic shows this study" in reply.body
+
+
 async def test_a_dicomweb_client_is_named_like_an_ae(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         node = await after_erasure(mesh)
