@@ -1,7 +1,7 @@
 """The quick look: shows the images of a study in the browser, also beside those of priors."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -205,16 +205,16 @@ class Images(Views):
         async def work(send: SendEvents) -> None:
             sent: Json = {}
             early = await self._early.take(study)
-            result = early or await self._node.retrievals.list_instances(study, RETURNED)
+            listed = early or await self._node.retrievals.list_instances(study, RETURNED)
             owners = await self._node.study_states.known_owners(study)
             late = Counter[str]()
 
-            async def send_annotations(*, here: bool = False) -> None:
+            async def send_annotations(result: QueryResult, *, here: bool = False) -> None:
                 marks = await self.annotations(texts, study, result, here=here)
                 if marks["states"] or not marks["complete"]:
                     await send({"event": "marks", **marks})
 
-            async def send_contents() -> None:
+            async def send_contents(result: QueryResult) -> None:
                 nonlocal sent
                 if not result.matches:
                     return
@@ -222,21 +222,10 @@ class Images(Views):
                     await self._begin_viewing(study, found)
                     await send({"event": "contents", **found, **self._owned_by(owners)})
                     sent = found
-                    await send_annotations(here=True)
+                    await send_annotations(result, here=True)
 
-            # This archive answers at once, most clinics soon, and one that is off never.
-            await send_contents()
-            is_own = bool(result.matches) and result.report is None
-            confirm = self._node.finder.confirm_listed
-            for budget_us in (FIRST_ANSWERS_US, None):
-                if result.report is not None and result.complete:
-                    break
-                if is_own and (confirmed := await confirm(study, RETURNED, result, budget_us)):
-                    result = confirmed
-                else:
-                    result = await self.find(study, {"budget_us": budget_us})
-                    is_own = False
-                    await send_contents()
+            await send_contents(listed)
+            result = await self._ask_members(study, listed, send_contents)
             if owners != {self._node.node}:
                 is_differing = any(match.differing for match in result.matches)
                 with suppress(MeshError):  # *Sign* reports the error
@@ -244,17 +233,37 @@ class Images(Views):
                     if is_differing:
                         await self._node.retrievals.update_versions(study)
                 if late or is_differing:
-                    await send_contents()
-            lacking = await awaited(self._node, study)
-            more = self._absence(study, result) | ({"awaited": lacking} if lacking else {})
-            await send({"event": "end", "missing": self._missing(result), **more})
+                    await send_contents(result)
+            absence = await self._absence(study, result)
+            await send({"event": "end", "missing": self._missing(result), **absence})
             if result.matches and not owners and (owners := await find_owners(self._node, study)):
                 await send({"event": "owners", **self._owned_by(owners)})
             # The states at other clinics come last, as the answer may take long.
             if any(_is_state(match) and not self._is_here(match) for match in result.matches):
-                await send_annotations()
+                await send_annotations(result)
 
         return EventStream(work)
+
+    async def _ask_members(
+        self, study: str, result: QueryResult, show: Callable[[QueryResult], Awaitable[None]]
+    ) -> QueryResult:
+        """Complete a list of instances, and `show` each new one on the way.
+
+        Most clinics answer soon, and one that is off never. A list from this archive only needs to
+        be confirmed.
+        """
+        is_own = bool(result.matches) and result.report is None
+        confirm = self._node.finder.confirm_listed
+        for budget_us in (FIRST_ANSWERS_US, None):
+            if result.report is not None and result.complete:
+                break
+            if is_own and (confirmed := await confirm(study, RETURNED, result, budget_us)):
+                result = confirmed
+            else:
+                result = await self.find(study, {"budget_us": budget_us})
+                is_own = False
+                await show(result)
+        return result
 
     async def _with_versions(
         self, texts: Texts, study: str, result: QueryResult, late_at_owner: Counter[str]
@@ -304,8 +313,9 @@ class Images(Views):
         ) as pages:
             return await all_matches(pages.next)
 
-    def _absence(self, study: str, result: QueryResult) -> Json:
+    async def _absence(self, study: str, result: QueryResult) -> Json:
         """Those reasons for which instances of a study may be missing that apply."""
+        announced = await awaited(self._node, study)
         report = result.report
         erasures = self._node.erasures
         is_withdrawn = not result.matches and erasures.is_erased(study)
@@ -319,6 +329,7 @@ class Images(Views):
             "erased": is_withdrawn and not erasures.is_restricted(study),
             "restricted": is_withdrawn and erasures.is_restricted(study),
             "blocked_by": clinic_names(self._node, blocking),
+            "awaited": announced,
         }
         return {name: value for name, value in reasons.items() if value}
 
@@ -339,52 +350,17 @@ class Images(Views):
 
         `reopening` counts the late images of each series that their owner has recorded.
         """
-        names = self._node.names()
-        people: list[Json] = []
-
-        def place_of_patient(match: Match) -> int:
-            if (person := self._person(texts, match)) not in people:
-                people.append(person)
-            return people.index(person)
-
-        series = []
         # The annotations of presentation states are on the images; alone, the states are listed.
         shown = [match for match in result.matches if not _is_state(match)] or result.matches
         by_uid = {_uid(match): match for match in shown}
         stacks = arrange(match.record for match in shown)
         late = _late_images([match.record for match in result.matches]) | (reopening or Counter())
+        people: list[Json] = []
+        series = []
         for stack in stacks:
             matches = [by_uid[entry.uid] for entry in stack.entries]
-            keys = [(match.origin, *map(match.record.get, OF_PATIENT)) for match in matches]
-            # Each patient of a series is described once, not for each instance.
-            one_per_patient = dict(zip(keys, matches, strict=True))
-            places = {key: place_of_patient(match) for key, match in one_per_patient.items()}
-            entries = [
-                {
-                    "uid": entry.uid,
-                    "number": entry.number,
-                    "frames": entry.frames,
-                    "position": entry.position,
-                    "person": places[key],
-                }
-                for key, entry in zip(keys, stack.entries, strict=True)
-            ]
-            holders = {match.holders for match in matches}
-            others = {node for some in holders for node in some} - {self._node.node}
-            series.append(
-                {
-                    "uid": stack.uid,
-                    "kind": stack.kind,
-                    "clip": stack.clip,
-                    "title": _title(texts, stack),
-                    "modality": text(stack.entries[0].record, "Modality"),
-                    "frame_of_reference": text(stack.entries[0].record, "FrameOfReferenceUID"),
-                    "normal": stack.normal,
-                    "here": all(self._node.node in some for some in holders),
-                    "clinics": [names.get(node) or short(node) for node in sorted(others)],
-                    "instances": entries,
-                }
-            )
+            places = self._place_patients(texts, matches, people)
+            series.append(_series(texts, stack, places) | self._location(matches))
         record = stacks[0].entries[0].record
         main = main_stack(stacks)
         return {
@@ -397,6 +373,27 @@ class Images(Views):
             "people": people,
             "series": series,
         } | ({"late": late} if late else {})
+
+    def _place_patients(self, texts: Texts, matches: list[Match], people: list[Json]) -> list[int]:
+        """Add new patients to `people`; returns the index of each instance's patient there."""
+        keys = [(match.origin, *map(match.record.get, OF_PATIENT)) for match in matches]
+        places = {}
+        # Each patient is described once, not for each instance.
+        for key, match in dict(zip(keys, matches, strict=True)).items():
+            if (person := self._person(texts, match)) not in people:
+                people.append(person)
+            places[key] = people.index(person)
+        return [places[key] for key in keys]
+
+    def _location(self, matches: list[Match]) -> Json:
+        """Whether all these instances are here, and the other clinics that hold any of them."""
+        names = self._node.names()
+        holders = {match.holders for match in matches}
+        others = {node for some in holders for node in some} - {self._node.node}
+        return {
+            "here": all(self._node.node in some for some in holders),
+            "clinics": [names.get(node) or short(node) for node in sorted(others)],
+        }
 
     async def annotations(
         self, texts: Texts, study: str, result: QueryResult, *, here: bool = False
@@ -503,6 +500,30 @@ def _late_images(records: Sequence[Record]) -> Counter[str]:
 def _is_state(match: Match) -> bool:
     """Whether a match is a presentation state whose annotations are drawn."""
     return stripped_text(match.record, SOP_CLASS) in STATE_CLASSES
+
+
+def _series(texts: Texts, stack: Stack, places: list[int]) -> Json:
+    """A series as the viewer lists it. `places` has the index of each instance's patient."""
+    record = stack.entries[0].record
+    return {
+        "uid": stack.uid,
+        "kind": stack.kind,
+        "clip": stack.clip,
+        "title": _title(texts, stack),
+        "modality": text(record, "Modality"),
+        "frame_of_reference": text(record, "FrameOfReferenceUID"),
+        "normal": stack.normal,
+        "instances": [
+            {
+                "uid": entry.uid,
+                "number": entry.number,
+                "frames": entry.frames,
+                "position": entry.position,
+                "person": place,
+            }
+            for entry, place in zip(stack.entries, places, strict=True)
+        ],
+    }
 
 
 def _first_image(stack: Stack) -> tuple[str, str] | None:
