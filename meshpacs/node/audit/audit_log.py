@@ -44,6 +44,7 @@ from meshpacs.dataset.dates import DAY_US
 from meshpacs.mesh.signed_notes.study_notes import Act, StudyNote
 from meshpacs.node.audit.browsing import AuditFilter, Position
 from meshpacs.node.audit.messages import (
+    RESTRICTED_ELSEWHERE,
     UPLOADED,
     Entry,
     Event,
@@ -187,8 +188,9 @@ class AuditLog:
         self._waiting.append(entry)
 
     async def note_removed(self, study: RemovedStudy) -> None:
-        """Note that a study was deleted or erased."""
-        self.note(Event.DELETED, study.uid, patient=study.patient, detail=study.reason)
+        """Note that a study was deleted or erased, or that its owner has restricted it."""
+        event = Event.CHANGED if study.reason == RESTRICTED_ELSEWHERE else Event.DELETED
+        self.note(event, study.uid, patient=study.patient, detail=study.reason)
 
     async def _keep_up(self) -> None:
         if not await self.write():

@@ -8,7 +8,7 @@ _BY_DETAIL = {
     "emergency": ((Event.CHANGED, messages.EMERGENCY),),
     "restricted": (
         (Event.CHANGED, messages.RESTRICTED_HERE),
-        (Event.DELETED, messages.RESTRICTED_ELSEWHERE),
+        (Event.CHANGED, messages.RESTRICTED_ELSEWHERE),
     ),
     "unrestricted": ((Event.CHANGED, messages.RESTRICTION_LIFTED),),
     "deleted": ((Event.CHANGED, messages.ERASURE_SIGNED),),

@@ -50,10 +50,9 @@ async def test_a_restricted_patients_studies_stay_inside_the_clinic(tmp_path):
         assert (view.patient_names, view.studies, view.hidden) == (("Muster^Anna",), 1, ("Sued",))
         assert held(sued) == 0
         logged = await sued.service.audit.who("7", "")
-        removals = [entry for entry in logged if entry.event == Event.DELETED.meaning]
-        assert [(kind_of(entry), entry.detail) for entry in removals] == [
-            ("restricted", "restricted to another clinic")
-        ]
+        assert Event.DELETED.meaning not in {entry.event for entry in logged}
+        kinds = {entry.detail: kind_of(entry) for entry in logged}
+        assert kinds["restricted to another clinic"] == "restricted"
         await nord.take_in(tmp_path / "new", {"1": study(8)})  # restricted from its first image on
         for query in (PATIENT, Query(Level.PATIENT), Query(Level.IMAGE)):
             assert not (await sued.find(query)).matches

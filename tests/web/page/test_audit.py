@@ -79,7 +79,7 @@ async def test_the_reason_of_an_erasure_does_not_make_it_a_prefetch(browser):
     [
         (Event.CHANGED, "emergency: stroke", "emergency", "Emergency access"),
         (Event.CHANGED, "restricted to this clinic", "restricted", "Restricted"),
-        (Event.DELETED, "restricted to another clinic", "restricted", "Restricted"),
+        (Event.CHANGED, "restricted to another clinic", "restricted", "Restricted"),
         (Event.IMPORTED, "uploaded in the web page", "uploaded", "Uploaded"),
         (Event.DELETED, "emergency: a typed reason", "deleted", "Deleted or erased"),
     ],
