@@ -218,6 +218,9 @@ class FakeRetrieving:
     async def patients(self):
         return set()
 
+    def silent_members(self):
+        return ()
+
     def keep_to_patient(self, patient) -> None:
         """Its instances have no headers; `test_joint_retrievals.py` has real ones."""
 

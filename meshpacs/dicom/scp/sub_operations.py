@@ -40,6 +40,7 @@ from meshpacs.dicom.protocol import statuses
 from meshpacs.dicom.protocol.statuses import is_warning
 from meshpacs.dicom.scp.accepted_association import (
     Operation,
+    ascii_name,
     destination_comment,
     error_comment,
     incomplete_comment,
@@ -67,6 +68,7 @@ UNCHECKED = "ANOTHER CLINIC MAY HAVE MORE INSTANCES: RETRIEVE AGAIN"
 REPLACED = "SOME INSTANCES WERE SENT AGAIN IN A NEWER VERSION"
 CORRECTED = "THE STUDY WAS CORRECTED MEANWHILE: RETRIEVE AGAIN"
 OF_OTHERS = "INSTANCES MAY BE ANOTHER PATIENT'S"
+NOT_FETCHED = "No member could send it to this node."
 MIXED = "THE STUDY HAS INSTANCES OF TWO PATIENTS"
 
 
@@ -190,10 +192,21 @@ class SubOperations(Component):
             await self._note_corrections()
             if patient is None and not instances:
                 await self._note_mixed_studies()
-            sources = [part.source for part in self._further.values()]
-            if tally.failures and sources and all(source.is_lost for source in sources):
-                # The instances are still listed here, but their data is lost.
-                raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST)
+            if tally.failures:
+                self._check_holders()
+
+    def _check_holders(self) -> None:
+        """Raise `RetrievalFailed` if the instances are listed here, but lost or out of reach."""
+        sources = [part.source for part in self._further.values()]
+        if sources and all(source.is_lost for source in sources):
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, LOST)
+        if self._tally.reasons[NOT_FETCHED] < self._tally.total:
+            return
+        if silent := {node for source in sources for node in source.silent_members()}:
+            names = self._node_service.names()
+            shown = sorted(ascii_name(names.get(node, "")) or node.hex()[:8] for node in silent)
+            comment = f"NOT AVAILABLE: NO ANSWER FROM {', '.join(shown)}"
+            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
 
     async def _note_corrections(self) -> None:
         """Warn if a correction has come too late for the instances that were sent."""
@@ -355,7 +368,7 @@ class SubOperations(Component):
                 if sop_uid in source.of_others:
                     tally.fail(sop_uid, OF_OTHERS)
                 else:
-                    tally.fail(sop_uid, "No member could send it to this node.")
+                    tally.fail(sop_uid, NOT_FETCHED)
 
     def _count(self, entry: InstanceEntry, status: int) -> None:
         if status == statuses.SUCCESS:

@@ -7,11 +7,12 @@ import pytest
 from meshpacs.common.disk import DiskFull
 from meshpacs.common.errors import LocalFault, MeshError, Unavailable
 from meshpacs.common.structs import replace
-from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, Level
+from meshpacs.dataset.attributes import PATIENT_ID, PATIENT_NAME, STUDY_INSTANCE_UID, Level
 from meshpacs.node.erasure import restricted_copies
 from meshpacs.node.ownership import absent_studies
 from meshpacs.node.study_state.lost_studies import still_lost
 from meshpacs.query.query import Query
+from tests.dicom.scp.retrieving_client import connected, get
 from tests.node.corrections.test_patient_corrections import EVA, KARL, correct, send
 from tests.node.whole_nodes import local_mesh
 from tests.waiting import until
@@ -50,6 +51,17 @@ async def test_it_expires_and_is_erased_at_its_holders(tmp_path, monkeypatch):
         await until(lambda: sorted(sued.context.archive.study_uids()) == ["1.3", "1.4"])
         listed = await retention.expired()
         assert ([one.study_uid for one in listed.studies], listed.unchecked) == (["1.3"], ())
+
+
+async def test_a_failed_retrieval_names_the_clinics_that_are_off(tmp_path):
+    async with local_mesh(tmp_path) as mesh:
+        nord, sued = await deleted_at_owner(mesh, {"1.2": "20160105"})
+        await sued.stop()
+        with pytest.raises(Unavailable, match="not reached: Sued"):
+            await nord.fetch("1.2")
+        async with connected(nord.service) as requestor:
+            end = (await get(requestor, [(STUDY_INSTANCE_UID, ("1.2",))])).end
+        assert (end.status, end.comment) == (0xA702, "NOT AVAILABLE: NO ANSWER FROM Sued")
 
 
 async def test_nothing_is_decided_about_it_while_its_holders_are_off(tmp_path):
