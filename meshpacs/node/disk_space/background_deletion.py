@@ -25,7 +25,7 @@ from meshpacs.common.quoting import quote
 from meshpacs.common.structs import Component
 from meshpacs.common.workers import Worker
 from meshpacs.node.core.context import NodeContext
-from meshpacs.node.disk_space.old_studies import OldStudies, OldStudy, Run
+from meshpacs.node.disk_space.old_studies import RECENT_DAYS, OldStudies, OldStudy, Run
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.signed_notes.exchange import NoteExchange
 
@@ -36,8 +36,6 @@ FRUITLESS_S = Backoff(POLL_S, 300.0)
 
 SEARCH_SHARE = 0.1
 """The share of time that the search for studies may take, as it grows with the archive."""
-
-RECENT_DAYS = 30
 
 LEAST_HOLDERS = 2
 

@@ -39,6 +39,9 @@ AT_ONCE = 4
 REFUSED_S = Backoff(300, DAY_S, factor=4)
 """Pauses until the background has the holders verify a study again that had to stay."""
 
+RECENT_DAYS = 30
+"""Studies that have arrived within these days are the last to go for free space."""
+
 EPOCH = date(1970, 1, 1)
 
 OnProgress = Callable[[OldStudiesView], Awaitable[None]]
@@ -158,6 +161,10 @@ class OldStudies(Component):
             free_bytes = await context.executor.read(context.archive.disk.free_bytes)
             run.wanted_bytes = selection.free_gb * 10**9 - free_bytes
             run.view.was_enough_free = run.wanted_bytes <= 0
+            recent_after = context.clock.wall_s() // DAY_S - RECENT_DAYS
+            ages = await self._copies.ages()
+            settled = {uid for uid, (_, arrival) in ages.items() if arrival <= recent_after}
+            studies.sort(key=lambda study: study.leased.study_uid not in settled)
         if selection.most is not None:
             run.most = selection.most
         await self.take(studies, run)

@@ -7,6 +7,7 @@ import trio
 
 from meshpacs.cli.commands.delete import _old_sentences
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import DAY_S
 from meshpacs.common.structs import replace
 from meshpacs.features.reports.store import StudyOrigin
 from meshpacs.features.reports.views import DraftView
@@ -86,6 +87,16 @@ async def test_the_oldest_go_until_enough_is_free_and_never_more_than_was_shown(
     assert "free already" in sentence
     with pytest.raises(LocalFault, match="not clear"):
         await old_studies.delete(AgeOrSize())
+
+
+async def test_a_recent_arrival_with_an_old_date_is_the_last_to_make_room(clinics, monkeypatch):
+    nord = clinics[0]
+    await nord.service.copies.store.execute(
+        "UPDATE studies SET changed_s = changed_s - ? WHERE study_uid != ?", 40 * DAY_S, FIRST
+    )
+    monkeypatch.setattr(nord.context.archive.disk, "free_bytes", lambda: 10**10 - 1)
+    await nord.service.old_studies.delete(AgeOrSize(free_gb=10))
+    assert here(nord) == [1, 3]
 
 
 async def hold(nord, *_):
