@@ -160,6 +160,10 @@ def parse_toml(text: str, file: str) -> dict[str, Any]:
         raise LocalFault("{file} is not TOML: {error}.", _remedy(str(error), text)).format(
             file=file, error=error
         ) from error
+    except (RecursionError, ValueError) as error:
+        raise LocalFault(
+            "{file} has a value that is too long or too deeply nested.", "Correct or remove it."
+        ).format(file=file) from error
 
 
 def in_toml_terms(message: str) -> str:

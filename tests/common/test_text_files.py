@@ -91,3 +91,9 @@ def test_common_mistakes_in_toml_are_named(text: str, mend: str) -> None:
     with pytest.raises(LocalFault, match=r"typed\.toml is not TOML") as caught:
         parse_toml(text, "typed.toml")
     assert mend in caught.value.mend
+
+
+@pytest.mark.parametrize("value", ["[" * 5000, "9" * 5000], ids=["nested", "long"])
+def test_a_value_past_the_limits_of_the_parser_is_refused(value: str) -> None:
+    with pytest.raises(LocalFault, match=r"typed\.toml has a value that is too long"):
+        parse_toml(f"size = {value}", "typed.toml")
