@@ -352,8 +352,17 @@ def import_lines(summary: Json, not_stored: list[Json]) -> Lines:
         yield f"{patients} imported: check `meshpacs restrict --list`."
     if opted_out := summary.get("opted_out"):
         yield f"{plural(opted_out, 'opt-out')} imported: check `meshpacs patient opt-out --list`."
-    yield from listed([f"{file['name']}: {file['reason'] or CONFLICT}" for file in not_stored])
+    yield from listed(list(_with_reasons(not_stored)))
     yield from _foreign_lines(summary.get("foreign_studies", ()))
+
+
+def _with_reasons(files: Iterable[Json]) -> Iterator[str]:
+    """Each file's name and reason. A reason is not repeated: a full disk refuses all files."""
+    previous = ""
+    for file in files:
+        reason = file["reason"] or CONFLICT
+        yield f"{file['name']}: {'the same' if reason == previous else reason}"
+        previous = reason
 
 
 def _foreign_lines(studies: Sequence[Json]) -> Lines:

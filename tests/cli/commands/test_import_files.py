@@ -53,7 +53,8 @@ def test_only_the_first_twenty_files_are_listed(capsys: pytest.CaptureFixture[st
     print_lines(*import_files.import_lines(summary, not_stored))
     out = capsys.readouterr().out
     assert "1 already here, 2 in conflict, kept inactive, 3 refused, 4 skipped" in out
-    assert "19.dcm: kept inactive" in out
+    assert " 0.dcm: kept inactive" in out
+    assert "19.dcm: the same" in out
     assert "20.dcm" not in out
     assert "and 2 more" in out
     assert "restricted" not in out
