@@ -46,6 +46,8 @@ async def test_an_attached_document_can_be_opened_from_an_export(nord, tmp_path,
         assert "&lt;b&gt;Bela" in page
         assert "&lt;b&gt;Knee" in page
         assert "<b>7" not in page
+    for query, ticked in (("", 1), ("?to=patient", 2)):
+        assert (await person.get(f"/export/1.1{query}")).body.count(b'" checked>') == ticked
     assert b"Select at least one" in (await person.post("/export/1.1")).body
     reply = await person.post(
         "/export/1.1", [("study", "1.1"), ("study", study)], accept_language="de"

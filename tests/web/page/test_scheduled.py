@@ -401,7 +401,10 @@ async def test_an_open_day_is_written_again_only_after_a_change(nord, tmp_path, 
     assert b"Muster" in page.body
     assert (await refresh(page)).status == 204
     await nord.take_in(tmp_path / "today", {"1": file("1.9", "4711", ANNA, "29990131")})
-    assert (await refresh(page)).status == 200
+    page = await refresh(page)
+    assert page.status == 200
+    await attach(staff, await referral_address(staff))  # its study has today's date
+    assert b'class="attached" href' in (await refresh(page)).body
 
 
 async def test_an_old_form_changes_no_examination_that_has_got_another_patient(nord, tmp_path):

@@ -73,6 +73,7 @@ def test_staff_fetch_and_download_selected_studies(nodes, open_page):
 def test_a_folder_of_a_cd_is_uploaded(nodes, open_page, tmp_path):
     (tmp_path / "cd" / "IMAGES").mkdir(parents=True)
     (tmp_path / "cd" / "viewer.exe").write_bytes(b"MZ")
+    (tmp_path / "cd" / "Report.pdf").write_bytes(b"%PDF-")
     with zipfile.ZipFile(tmp_path / "cd" / "more.zip", "w", zipfile.ZIP_DEFLATED) as file:
         file.writestr("2", instance(4, study=HERE))
     (tmp_path / "cd" / "IMAGES" / "1").write_bytes(instance(3, study=HERE))
@@ -82,7 +83,9 @@ def test_a_folder_of_a_cd_is_uploaded(nodes, open_page, tmp_path):
     page.locator("input[webkitdirectory]").set_input_files(tmp_path / "cd")
     page.get_by_label("A patient of this clinic").check()
     page.get_by_role("button", name="Store the images").click()
-    page.get_by_text("2 images are stored. 2 other files were left out.").wait_for()
+    page.get_by_text("2 images are stored. 3 other files were left out.").wait_for()
+    assert page.get_by_text("Report.pdf was left out.").is_visible()
+    assert not page.get_by_text("viewer.exe").count()
     assert page.get_by_text("The CD lacks 2 of its 3 files.").is_visible()
     assert page.get_by_role("link", name="Open the study").is_visible()
 

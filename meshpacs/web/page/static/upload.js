@@ -16,6 +16,10 @@ const OTHER_FILES = /\.(exe|dll|so|jar|class|inf|ini|ico|txt|html?|css|js|json|x
 const DIRECTORY = /(^|[/\\ ])DICOMDIR\.?(;1)?$/i;
 const SHOWN_PROBLEMS = 50;
 
+/** Files that are named if they are left out, since they may have a report or images. The rest is mostly a CD's viewer. */
+const NOTABLE_FILES = /\.(pdf|rtf|docx?|zip|7z|rar|iso)$/i;
+const SHOWN_NOTABLE = 10;
+
 /** Requests at the same time: the browser reads the files of one while the node stores those of the other. */
 const AT_ONCE = 2;
 
@@ -88,7 +92,7 @@ async function upload(files) {
   uploading = true;
   drop.inert = true;
   problems.replaceChildren();
-  const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], studies: new Map(), unseen: new Set(), stored: 0, withheld: 0, erased: 0, unchanged: 0, conflict: 0, refused: 0, unsent: 0, skipped: 0 };
+  const sent = { done: 0, cancelled: false, question: Promise.resolve(), answers: [], studies: new Map(), unseen: new Set(), notable: [], stored: 0, withheld: 0, erased: 0, unchanged: 0, conflict: 0, refused: 0, unsent: 0, skipped: 0 };
   const stop = (error) => {
     sent.cancelled = true;
     if (error.message) note(error.message, "bad");
@@ -181,6 +185,7 @@ function count(name, reply, sent) {
   sent[reply.result] += 1;
   if (reply.study) sent.studies.set(reply.study, reply.title);
   if (reply.result === "withheld") sent.unseen.add(reply.study);
+  if (reply.result === "skipped" && NOTABLE_FILES.test(name)) sent.notable.push(name);
   if (["refused", "unsent"].includes(reply.result)) note(`${name}: ${reply.words}`, "bad");
 }
 
@@ -230,6 +235,7 @@ function showResult(sent) {
   const counts = ["stored", "withheld", "erased", "unchanged", "conflict", "refused", "unsent", "skipped"].filter((name) => sent[name]);
   const text = document.createElement("p");
   text.textContent = counts.map((name) => words(name, { n: sent[name] })).join(" ") || texts.nothing;
+  for (const name of sent.notable.slice(0, SHOWN_NOTABLE)) note(words("left_out", { name }), "");
   if (sent.withheld || sent.erased) text.className = "notice";
   const links = [...sent.studies].filter(([uid]) => !sent.unseen.has(uid)).slice(0, 20).map(([uid, title], index) =>
     button(drop.dataset.images + encodeURIComponent(uid), sent.studies.size > 1 ? title || words("open", { n: index + 1 }) : texts.open_one));

@@ -31,7 +31,7 @@ class ExportViews(Views):
 
     @get("/export/{study}", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
-        """The studies of a study's patient, to choose from."""
+        """The studies of a study's patient, to choose from. `to=patient` selects them all."""
         study = request.path_params["study"]
         person = await self._node.patients.person_of(study)
         found = await self._node.patients.studies(person, names_patient=True)
@@ -45,6 +45,7 @@ class ExportViews(Views):
             request,
             "export.html",
             study=study,
+            to_patient=request.query_params.get("to") == "patient",
             names=readable_names(first_text(person.study.record, PATIENT_NAME)),
             birth_date=text(person.study.record, "PatientBirthDate"),
             studies=sorted(records.items(), key=lambda item: item[1].get("StudyDate", ""))[::-1],

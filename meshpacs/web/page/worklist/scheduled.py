@@ -134,7 +134,7 @@ class ScheduledViews(Views):
         day = day_in(asked.get("day", "")).replace("-", "") or today
         start = _start_in(asked)
         found = await read_day(self._worklist, self._node.performed_steps, day)
-        seen = await self._digest(day, found)
+        seen = await self._digest(day, today, found)
         if asked.get("seen") == seen:
             return Response(None, 204, HEADERS)
         of_day = found.examinations
@@ -180,11 +180,14 @@ class ScheduledViews(Views):
             has_issuer=bool(self._node.patients.own_issuer),
         )
 
-    async def _digest(self, day: str, found: Day) -> str:
-        """A digest of all that this node knows of a day by itself. It also changes with time."""
+    async def _digest(self, day: str, today: str, found: Day) -> str:
+        """A digest of all that this node knows of a day by itself. It also changes with time.
+
+        Today's studies count for every day, since a referral has the date on which it is attached.
+        """
         context = self._node.context
         returned = STUDY_INSTANCE_UID, tag_of("NumberOfStudyRelatedSeries")
-        query = Query(Level.STUDY, ((tag_of("StudyDate"), (day,)),), returned)
+        query = Query(Level.STUDY, ((tag_of("StudyDate"), (day, today)),), returned)
         studies = await context.executor.read(context.archive.search, query)
         series = [row.record for row in studies.rows]
         state = day, found, series, context.revision.now(), context.clock.wall_s() // PRIORS_S
