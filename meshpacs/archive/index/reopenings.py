@@ -93,25 +93,38 @@ def note_image(
     is_acquired = not is_import and _is_acquired(con, blobs, header, reports)
     if not (is_acquired or _is_still(header) or is_to_read(con, header.sop_uid)):
         return
-    # The reports that cover the image unless it was made after them. An import may bring any first.
-    covering = reports
-    comments = (stripped_text(report.record, tag_of("ImageComments")) for report in reports)
-    if not is_import and any(map(is_coverage, comments)):
-        covering = []  # a report with counts covers only the images that were here
-    elif is_acquired:
-        # A router or a former archive sends both. A report without counts that this node has
-        # written is one of practice software, which has waited for the study's first image.
-        sender = _sender(con, blobs, header.sop_uid)
-        covering = [
-            report
-            for report in reports
-            if report.manufacturer == "meshpacs" or _sender(con, blobs, report.sop_uid) == sender
-        ]
+    covering = reports  # an import may bring any of them first
+    if not is_import:
+        covering = _covering(con, blobs, header.sop_uid, reports, is_acquired=is_acquired)
     made = _made(header.record)
     if all(made and made.first_us > _latest_us(report) for report in covering):
         end_mark(con, header.study_uid)
         if reports:
             _add(con, header.study_uid, Reopening.IMAGE, root)
+
+
+def _covering(
+    con: sqlite3.Connection,
+    blobs: BlobStore,
+    sop_uid: str,
+    reports: list[_Report],
+    *,
+    is_acquired: bool,
+) -> list[_Report]:
+    """The reports that cover an image which was sent later, unless it was made after them."""
+    comments = (stripped_text(report.record, tag_of("ImageComments")) for report in reports)
+    if any(map(is_coverage, comments)):
+        return []  # a report with counts covers only the images that were here
+    if not is_acquired:
+        return reports
+    # A router or a former archive sends both. A report without counts that this node has written
+    # is one of practice software, which has waited for the study's first image.
+    sender = _sender(con, blobs, sop_uid)
+    return [
+        report
+        for report in reports
+        if report.manufacturer == "meshpacs" or _sender(con, blobs, report.sop_uid) == sender
+    ]
 
 
 def note_replaced(

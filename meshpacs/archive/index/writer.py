@@ -200,56 +200,61 @@ def add_row(
     held, lost, has_returned, has_names, has_correction, has_need, has_documents = tx.con.execute(
         _KNOWN, {"sop_uid": header.sop_uid, "study_uid": header.study_uid, "content": content}
     ).fetchone()
-    if own and ((has_returned and held == content) or ((has_returned or has_names) and not held)):
-        note_returned(tx.con, header, content, came_from, has_returned=has_returned)
-    if held is None:
-        is_repair = False
-        if lost and not own:  # a fetched copy restores a lost own instance
-            query = "SELECT 1 FROM losses JOIN contents USING (root) WHERE sop_uid = ?"
-            query += " AND content = ? AND own"
-            is_repair = tx.con.execute(query, (header.sop_uid, content)).fetchone() is not None
-        shown = corrected_header(tx.con, header) if has_correction else header
-        _insert(tx, shown, content, own=own or is_repair)
-        if not lost:
-            if has_need:
-                end_mark_for(tx.con, header)
-            if has_documents and header.modality in REPORT_MODALITIES:
-                reopenings.note_document(tx.con, header)
-            elif (has_documents or has_need) and received and blobs:
-                root = received.content.root
-                reopenings.note_image(
-                    tx.con, blobs, header, root, is_import=received.is_import, has_mark=has_need
-                )
-        if is_repair:
-            tx.con.execute(
-                "UPDATE instances SET arrived_us = lost.arrived_us FROM lost_arrivals AS lost"
-                " WHERE instances.sop_uid = ?1 AND lost.sop_uid = ?1",
-                (header.sop_uid,),
-            )
-        if lost:
-            # A device may have used the UID in another study, whose image is still lost.
-            tx.con.execute(
-                "DELETE FROM losses WHERE sop_uid = ? AND study_uid = ?",
-                (header.sop_uid, header.study_uid),
-            )
-            # It may have been inactive while the lost one was visible.
-            tx.con.execute(
-                "DELETE FROM conflicts WHERE sop_uid = ? AND content = ?", (header.sop_uid, content)
-            )
-        return StoreOutcome.STORED
     if held == content:
         if own:
+            if has_returned:
+                note_returned(tx.con, header, content, came_from, has_returned=True)
             note_received(tx, header.sop_uid, wall_us())
         return StoreOutcome.UNCHANGED
+    if held is not None:
+        if lost:
+            tx.con.execute(
+                "DELETE FROM losses WHERE sop_uid = ?"
+                " AND root = (SELECT root FROM contents WHERE content = ?)",
+                (header.sop_uid, content),
+            )
+        is_new = received is not None and not (lost or has_returned)
+        _add_conflict(tx.con, header, content, own=own, came_from=came_from, is_new=is_new)
+        return StoreOutcome.CONFLICT
+
+    if own and (has_returned or has_names):
+        note_returned(tx.con, header, content, came_from, has_returned=has_returned)
+    shown = corrected_header(tx.con, header) if has_correction else header
     if lost:
-        tx.con.execute(
-            "DELETE FROM losses WHERE sop_uid = ?"
-            " AND root = (SELECT root FROM contents WHERE content = ?)",
-            (header.sop_uid, content),
+        _insert_lost(tx, shown, content, own=own)
+        return StoreOutcome.STORED
+    _insert(tx, shown, content, own=own)
+    if has_need:
+        end_mark_for(tx.con, header)
+    if has_documents and header.modality in REPORT_MODALITIES:
+        reopenings.note_document(tx.con, header)
+    elif (has_documents or has_need) and received and blobs:
+        root = received.content.root
+        reopenings.note_image(
+            tx.con, blobs, header, root, is_import=received.is_import, has_mark=has_need
         )
-    is_new = received is not None and not (lost or has_returned)
-    _add_conflict(tx.con, header, content, own=own, came_from=came_from, is_new=is_new)
-    return StoreOutcome.CONFLICT
+    return StoreOutcome.STORED
+
+
+def _insert_lost(tx: IndexTransaction, header: Header, content: int, *, own: bool) -> None:
+    """Make an instance visible whose UID is listed as lost. A fetched copy restores an own one."""
+    uid = header.sop_uid
+    query = "SELECT 1 FROM losses JOIN contents USING (root) WHERE sop_uid = ?"
+    query += " AND content = ? AND own"
+    is_repair = not own and tx.con.execute(query, (uid, content)).fetchone() is not None
+    _insert(tx, header, content, own=own or is_repair)
+    if is_repair:
+        tx.con.execute(
+            "UPDATE instances SET arrived_us = lost.arrived_us FROM lost_arrivals AS lost"
+            " WHERE instances.sop_uid = ?1 AND lost.sop_uid = ?1",
+            (uid,),
+        )
+    # A device may have used the UID in another study, whose image is still lost.
+    tx.con.execute(
+        "DELETE FROM losses WHERE sop_uid = ? AND study_uid = ?", (uid, header.study_uid)
+    )
+    # It may have been inactive while the lost one was visible.
+    tx.con.execute("DELETE FROM conflicts WHERE sop_uid = ? AND content = ?", (uid, content))
 
 
 def _add_conflict(

@@ -203,12 +203,7 @@ def use_versions(
         ).format(uid=study_uid)
     if only:
         conflicts = [conflict for conflict in conflicts if conflict.aside.content.root in only]
-    chosen: dict[str, Conflict] = {}
-    for conflict in conflicts:
-        best = chosen.get(conflict.sop_uid)
-        used = conflict.visible.number if best is None else best.aside.number
-        if (conflict.aside.number > used) is newer:
-            chosen[conflict.sop_uid] = conflict
+    chosen = _to_activate(conflicts, newer=newer)
     replaced: Collection[Conflict] = chosen.values()
     if newer and _is_whole(storage, study_uid, chosen) and correct_study(storage, replaced):
         older = [conflict for conflict in conflicts if conflict != chosen.get(conflict.sop_uid)]
@@ -233,6 +228,17 @@ def use_versions(
 
     reindex_study(storage, study_uid, change)
     return len({conflict.sop_uid for conflict in conflicts})
+
+
+def _to_activate(conflicts: Collection[Conflict], *, newer: bool) -> dict[str, Conflict]:
+    """The conflict with each image's newest or first version, if that is inactive, by its UID."""
+    chosen: dict[str, Conflict] = {}
+    for conflict in conflicts:
+        best = chosen.get(conflict.sop_uid)
+        used = conflict.visible.number if best is None else best.aside.number
+        if (conflict.aside.number > used) is newer:
+            chosen[conflict.sop_uid] = conflict
+    return chosen
 
 
 def _note_chosen(conflicts: Collection[Conflict], tx: IndexTransaction) -> None:
