@@ -170,16 +170,7 @@ def find(
         )
     yield Answer(found, incomplete=is_lost or not found["complete"])
     yield from _found_lines(found)
-    if (strangers := found.get("strangers")) and not with_strangers:
-        yield (
-            f"Left out: {plural(strangers, 'other person', 'other people')} with the Patient ID of "
-            "this clinic's patient. --with-strangers lists them."
-        )
-    if found.get("unsought_priors"):
-        yield (
-            "Other clinics were not asked for this patient's priors, because of a restriction or a "
-            "missing consent. To ask them, search by name."
-        )
+    yield from _left_out_lines(found, with_strangers=with_strangers)
     if keep:
         yield (KEPT if "kept" in found else "No clinic's answer is missing, so nothing is kept.")
     if advice := empty_result_hint(found, keys, _shell_key):
@@ -216,6 +207,20 @@ def _found_lines(found: Json) -> Lines:
         yield Line(sentence, "bold" if number == 0 else "" if sentence in covered else "yellow")
     if conclusion := _conclusion(found):
         yield Line(conclusion, "bold yellow" if found["shortfalls"] else "green")
+
+
+def _left_out_lines(found: Json, *, with_strangers: bool) -> Lines:
+    """Say what the search has left out on purpose, and how to get it."""
+    if (strangers := found.get("strangers")) and not with_strangers:
+        yield (
+            f"Left out: {plural(strangers, 'other person', 'other people')} with the Patient ID of "
+            "this clinic's patient. --with-strangers lists them."
+        )
+    if found.get("unsought_priors"):
+        yield (
+            "Other clinics were not asked for this patient's priors, because of a restriction or a "
+            "missing consent. To ask them, search by name."
+        )
 
 
 def _matches_table(found: Json) -> Table:

@@ -175,16 +175,18 @@ async def _studies_of_patient(
 ) -> FoundStudies:
     """All studies of one patient. The identifier cannot say which of two people is meant."""
     issuer = asked_issuer or association.issuer
+    is_local_id = issuer == association.issuer
     answer = await _find_patient(association, PatientId(patient_id, issuer))
     found = [match for match in answer.matches if issuer in ("", _issuer(match.record))]
     outside = [] if asked_issuer else await _of_outside_issuers(association, patient_id)
-    with_strangers = [*found, *outside] if issuer == association.issuer else []
+    with_strangers = [*found, *outside] if is_local_id else []
     if with_strangers:
         found = await _without_strangers(association, found)
         outside = await _without_strangers(association, outside)
     found = found or outside
     present_id = patient_id
-    for survivor in _survivors(association, patient_id, asked_issuer)[-1:] if not found else ():
+    if not found and (survivors := _survivors(association, patient_id, asked_issuer)):
+        survivor = survivors[-1]
         present_id = survivor.number
         answer = await _find_patient(association, survivor)
         found = [match for match in answer.matches if patient_id_in(match.record) == survivor]
@@ -194,9 +196,7 @@ async def _studies_of_patient(
         found = [*found, *priors.matches]
         answer = priors if priors.result.report else answer  # only the mesh tells what is missing
     doubt = ""
-    if issuer == association.issuer and await _omits_own_images(
-        association, patient_id, patients, outside
-    ):
+    if is_local_id and await _omits_own_images(association, patient_id, patients, outside):
         if not found:
             raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, OTHER_ISSUER)
         doubt = OTHER_ISSUER

@@ -208,9 +208,7 @@ async def _find_timelines(
     scheduled = await patients.scheduled() if may_match else ()
     timelines = []
     for person in people:
-        # A study can be found by several keys.
-        keys = *_keys_of(person), *(key for one in person.described for key in _name_keys(one))
-        candidates = {id(m): m for key in keys for m in by_key.get(key, ())}.values()
+        candidates = _candidates(person, by_key)
         timeline = Timeline(
             person,
             await _without_strangers(patients, person, _related_studies(person, candidates)),
@@ -223,10 +221,7 @@ async def _find_timelines(
             shortfalls=shortfalls,
         )
         if may_match:
-            priors = matching_priors(patients, person, found=candidates, scheduled=scheduled)
-            priors += await _matched_by(patients, timeline, found=candidates, scheduled=scheduled)
-            certain = map(study_uid_of, timeline.of(Relation.SAME))
-            matching = frozenset(map(study_uid_of, priors)).difference(certain)
+            matching = await _matching(patients, timeline, found=candidates, scheduled=scheduled)
             timeline = replace(timeline, matching=matching)
         timelines.append(timeline)
     return timelines
@@ -270,6 +265,12 @@ def _studies_by_key(results: Sequence[QueryResult]) -> dict[tuple[int, str], lis
         for key in (*_keys(patient), *_name_keys(patient)):
             by_key.setdefault(key, []).append(match)
     return by_key
+
+
+def _candidates(person: Person, by_key: Mapping[tuple[int, str], list[Match]]) -> Collection[Match]:
+    """The studies that have any of a person's keys, each once."""
+    keys = *_keys_of(person), *(key for one in person.described for key in _name_keys(one))
+    return {id(match): match for key in keys for match in by_key.get(key, ())}.values()
 
 
 class _Answers(Frozen):
@@ -341,6 +342,16 @@ async def _without_strangers(
     others = {one for one in possible if one.number == own.number and compare(own, one).is_other}
     strangers = await patients.strangers_among(others) if others else ()
     return tuple(pair for pair in studies if patient_in(pair[0].record) not in strangers)
+
+
+async def _matching(
+    patients: Patients, timeline: Timeline, *, found: Collection[Match], scheduled: Sequence[Match]
+) -> frozenset[str]:
+    """The UIDs of a timeline's matching priors, without the certain ones."""
+    priors = matching_priors(patients, timeline.person, found=found, scheduled=scheduled)
+    priors += await _matched_by(patients, timeline, found=found, scheduled=scheduled)
+    certain = map(study_uid_of, timeline.of(Relation.SAME))
+    return frozenset(map(study_uid_of, priors)).difference(certain)
 
 
 async def _matched_by(
