@@ -9,6 +9,7 @@ _BY_DETAIL = {
     "restricted": (
         (Event.CHANGED, messages.RESTRICTED_HERE),
         (Event.CHANGED, messages.RESTRICTED_ELSEWHERE),
+        (Event.DELETED, messages.RESTRICTED_ELSEWHERE),  # in logs that are stored already
     ),
     "unrestricted": ((Event.CHANGED, messages.RESTRICTION_LIFTED),),
     "deleted": ((Event.CHANGED, messages.ERASURE_SIGNED),),
