@@ -201,6 +201,11 @@ def review_lines(view: Json) -> Lines:
         modalities = sorted({series["modality"] or "OT" for series in faces})
         options = " ".join(f"--allow-faces {modality}" for modality in modalities)
         yield f"Faces: {len(faces)} series may show one. To include them, add {options}."
+    if unknown := sum(bool(series["unknown_part"]) for series in faces):
+        yield (
+            f"  No description names the body part of {unknown} of them. To include only those "
+            "without a face, put an x under shows_no_face in the review's series.csv."
+        )
     for key in view["warnings"]:
         yield warning(labels("review")[key])
     if lacking := [

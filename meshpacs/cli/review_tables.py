@@ -29,6 +29,9 @@ from meshpacs.common.table_files import (
 from meshpacs.deidentification import pseudonym_table
 from meshpacs.deidentification.pseudonym_table import PseudonymRow
 
+Marks = dict[str, list[tuple[Json, bool]]]
+"""Groups of series, each with whether its row has an x."""
+
 WORDS = "words.csv"
 SERIES = "series.csv"
 INDEX = "index.html"
@@ -62,7 +65,8 @@ line into the column <b>masks</b> of <a href="series.csv">series.csv</a>. Each m
 width and height. OCR suspects text in the yellow frames, which are <b>not</b> masked: if it is
 text, copy it from <b>suspects</b> to <b>masks</b>.
 <li>There, put an x under <b>looked_at</b> or <b>leave_out</b>. One x under <b>allow_faces</b>
-includes all series of that modality that may show a face.
+includes all series of that modality that may show a face. If a series has an x under
+<b>unknown_part</b>, one under <b>shows_no_face</b> includes only series with its descriptions.
 <li>Save both tables as CSV, and repeat the commandOPTION.</ol>
 SECTIONS
 <script>
@@ -114,19 +118,26 @@ def write_tables(
         for series in reversed(view["series"])
         if series["may_show_face"] and not series["waits_for_face"]
     }.values()
+    faceless = {
+        series["unknown_part"]: series["id"]
+        for series in reversed(view["series"])
+        if series["shows_no_face"]
+    }.values()
     series_rows = (
         (series["id"], _mark(is_set=series["is_looked_at"]),
          _mark(is_set=series["why"] == "chosen"), _cell(series["masks"]),
          _mark(is_set=series["why"] in WAITING), series["modality"],
          series["description"], series["model"], f"{series['columns']}x{series['rows']}",
          series["instances"], series["version"], _cell(series["suspects"]),
-         _mark(is_set=series["may_show_face"]), _mark(is_set=series["id"] in with_allowed_faces))
+         _mark(is_set=series["may_show_face"]), _mark(is_set=series["id"] in with_allowed_faces),
+         _mark(is_set=bool(series["unknown_part"])), _mark(is_set=series["id"] in faceless))
         for series in view["series"]
     )  # fmt: skip
     head = "id looked_at leave_out masks waits modality description model size instances version"
+    faces = "may_show_face allow_faces unknown_part shows_no_face"
     tables = {
         WORDS: _csv("keep word patients attribute example id", words),
-        SERIES: _csv(f"{head} suspects may_show_face allow_faces", series_rows),
+        SERIES: _csv(f"{head} suspects {faces}", series_rows),
         pseudonym_table.FILE: pseudonym_table.table_file(pseudonyms),
     }
     with disk_faults(folder):
@@ -269,18 +280,31 @@ def read_tables(folder: Path, view: Json) -> Json:
             decisions["tick" if keep else "untick"].append(word["word"])
     all_series = {series["id"]: series for series in view["series"]}
     columns = "looked_at", "leave_out", "masks", "version"
-    faces: dict[str, list[tuple[Json, bool]]] = defaultdict(list)
-    for line, row in _rows(folder / SERIES, "s[0-9a-f]{12}", *columns, optional="allow_faces"):
+    faces: Marks = defaultdict(list)
+    unknown: Marks = defaultdict(list)
+    optional = "allow_faces", "shows_no_face"
+    for line, row in _rows(folder / SERIES, "s[0-9a-f]{12}", *columns, optional=optional):
         series = all_series.get(row["id"])
         with _at(folder / SERIES, line):
             _decide_series(row, series, decisions)
             if series and series["may_show_face"] and "allow_faces" in row:
                 faces[series["modality"]].append((series, _is_marked(row["allow_faces"])))
-    for modality, rows in faces.items():
+            if series and series["unknown_part"] and "shows_no_face" in row:
+                unknown[series["unknown_part"]].append((series, _is_marked(row["shows_no_face"])))
+    _decide_faces(faces, unknown, decisions)
+    return {name: choices for name, choices in decisions.items() if choices}
+
+
+def _decide_faces(by_modality: Marks, by_descriptions: Marks, decisions: Json) -> None:
+    """One x serves all series of its group."""
+    for modality, rows in by_modality.items():
         is_allowed = any(is_marked for _, is_marked in rows)
         if any(series["waits_for_face"] == is_allowed for series, _ in rows):
             decisions["allow_faces" if is_allowed else "withhold_faces"].append(modality)
-    return {name: choices for name, choices in decisions.items() if choices}
+    for rows in by_descriptions.values():
+        first, _ = rows[0]
+        if (has_none := any(is_marked for _, is_marked in rows)) != first["shows_no_face"]:
+            decisions["shows_no_face" if has_none else "may_show_face"].append(first["id"])
 
 
 def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) -> None:
@@ -307,12 +331,12 @@ def _decide_series(row: dict[str, str], series: Json | None, decisions: Json) ->
 
 
 def _rows(
-    file: Path, id_form: str, *names: str, optional: str = ""
+    file: Path, id_form: str, *names: str, optional: Sequence[str] = ()
 ) -> Iterator[tuple[int, dict[str, str]]]:
     """Yield each row's line number, and its id and the named cells. `optional` may be missing."""
     table = read_table(file, ["id"], errors="replace")
-    if optional and plain_heading(optional) in map(plain_heading, table.headings):
-        names = (*names, optional)
+    headings = set(map(plain_heading, table.headings))
+    names = (*names, *(name for name in optional if plain_heading(name) in headings))
     seen = dict[str, dict[str, str]]()
     columns = {name: table.column(name) for name in ("id", *names)}
     for table_row in table.rows:

@@ -1,6 +1,6 @@
 """Inspects or de-identifies one instance. This runs in a worker process."""
 
-import re
+import hashlib
 
 from pydicom.datadict import keyword_for_tag
 
@@ -10,7 +10,6 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.dataset.irregular_values import standard_form
 from meshpacs.dataset.part10 import make_file_meta
 from meshpacs.dataset.uids import DECODABLE_SYNTAXES, DEFLATED_SYNTAXES, EXPLICIT_LITTLE, VIDEOS
-from meshpacs.dataset.words import split_words
 from meshpacs.deidentification.attributes import Cleaner
 from meshpacs.deidentification.elements import (
     TAG,
@@ -20,6 +19,7 @@ from meshpacs.deidentification.elements import (
     sequence,
     texts,
 )
+from meshpacs.deidentification.faces import TRACER_MODALITIES, Part, named_part
 from meshpacs.deidentification.jobs import Cleaning, Findings, Inspection, Series, Why
 from meshpacs.deidentification.pixels import PIXEL_VRS, Pixels
 from meshpacs.deidentification.pseudonyms import KEY_BYTES, Pseudonyms
@@ -36,13 +36,7 @@ GRIDS = frozenset({"30", "66.4", "66.7", "481.2"})
 ENHANCED = frozenset({"2.1", "4.1", "130", "30"})
 """Those of `SLICES` and `GRIDS` that must have Burned In Annotation. It stays the device's word."""
 
-HEAD = re.compile(
-    r"\b(head|face|neck|jaw|hals|nnh|cct|cmrt|dvt|cbct|tmj|ear|iac|orbit\w*|sinus\w*|stroke)\b"
-    r"|brain|skull|[ck]rani(um|al\b(?! ?[ck]audal)|of)|[cz]erebr|facial|mandib|maxill|dental"
-    r"|pituitar|hypophys|temporal bone|headneck|whole ?body|polytrauma|kopf|sch(a|ae)del|hirn"
-    r"|gesicht|kiefer|felsenbein|ganzk(o|oe)rper"
-)
-"""Folded words, or parts of them, that name a scan of the head."""
+DESCRIPTIONS = ("BodyPartExamined", "StudyDescription", "SeriesDescription", "ProtocolName")
 
 VOLUMES = SLICES | {"13.1.1", "13.1.2"}
 """Images from which a face can be rendered. The further two are 3D X-ray images."""
@@ -85,6 +79,7 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
 
             picture = picture_of(source, pixels)
     modality = source.text("Modality")[:16]
+    part = Part.OTHER if pixels is None else _part(source)
     series = Series(
         study_uid=source.text("StudyInstanceUID"),
         series_uid=source.text("SeriesInstanceUID"),
@@ -97,7 +92,8 @@ def inspect(data: bytes, job: Inspection, check: CheckSize) -> Findings:
         columns=pixels.columns if pixels else 0,
         rows=pixels.rows if pixels else 0,
         may_have_text=pixels is not None and _may_have_text(source, pixels),
-        may_show_face=pixels is not None and _may_show_face(source),
+        may_show_face=part is not Part.OTHER,
+        unknown_part=_descriptions_id(source) if part is Part.UNKNOWN else "",
         missing=cleaner.vendor.missing() if why is None else (),
         lost=tuple(sorted(cleaner.lost | cleaner.vendor.lost())),
     )
@@ -205,16 +201,28 @@ def _refusal(source: Attributes, syntax: str) -> Why | None:
     return None
 
 
-def _may_show_face(source: Attributes) -> bool:
-    """Whether an image is a photograph, or a head scan by its descriptions."""
+def _part(source: Attributes) -> Part:
+    """What an image may show. Only a photograph, a volume or its rendering can show a face."""
     kind = _kind(source)
     modality = source.text("Modality")
     if modality == "XC" or kind == PHOTOGRAPH:
-        return True
-    is_rendering = kind.partition(".")[0] == "7" and modality in {"CT", "MR"}
-    about = ("BodyPartExamined", "StudyDescription", "SeriesDescription", "ProtocolName")
-    is_head = bool(HEAD.search(" ".join(split_words(" ".join(map(source.text, about))))))
-    return is_head and (kind in VOLUMES or is_rendering)
+        return Part.HEAD
+    is_rendering = kind.partition(".")[0] == "7" and modality in {"CT", "MR", *TRACER_MODALITIES}
+    if not (kind in VOLUMES or is_rendering):
+        return Part.OTHER
+    if modality in TRACER_MODALITIES:
+        return Part.HEAD
+    return named_part(map(source.text, DESCRIPTIONS))
+
+
+def _descriptions_id(source: Attributes) -> str:
+    """A token that series with equal descriptions share. A series without any has its own."""
+    described = [source.text(keyword) for keyword in DESCRIPTIONS]
+    same = (
+        source.text("Modality"),
+        described if any(described) else source.text("SeriesInstanceUID"),
+    )
+    return "d" + hashlib.sha256(repr(same).encode()).hexdigest()[:16]
 
 
 def _may_have_text(source: Attributes, pixels: Pixels) -> bool:

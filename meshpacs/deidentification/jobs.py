@@ -91,6 +91,8 @@ class Series(Frozen):
     rows: int = 0
     may_have_text: bool = False
     may_show_face: bool = False
+    unknown_part: str = ""
+    """See `SeriesView.unknown_part`."""
     missing: tuple[str, ...] = ()
     """See `SeriesView.missing`."""
     lost: tuple[str, ...] = ()

@@ -18,6 +18,7 @@ from meshpacs.common.limits import MAX_MASKS, MAX_REVIEW_PICTURES
 from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Mutable, field, replace
 from meshpacs.dataset.words import split_words
+from meshpacs.deidentification.faces import TRACER_MODALITIES
 from meshpacs.deidentification.jobs import Box, Findings, FoundText, Picture, Series, Why
 from meshpacs.deidentification.views import Decisions, LeftOutView, Mask, SeriesView, WordView
 
@@ -57,7 +58,7 @@ _decode_found = msgspec.json.Decoder(FoundText | tuple[Box, ...]).decode
 
 
 class _Choice(Mutable):
-    """The decisions about one series, or about the faces in all series of a modality."""
+    """The decisions about one series, or about faces in a modality or an `unknown_part`."""
 
     added: set[Box] = field(default_factory=set)
     removed: set[Box] = field(default_factory=set)
@@ -67,6 +68,7 @@ class _Choice(Mutable):
     seen: set[Box] = field(default_factory=set)
     """The suspects that the series had at that time."""
     allows_faces: bool = False
+    shows_no_face: bool = False
 
 
 class Instance(NamedTuple):
@@ -119,8 +121,11 @@ def unseen(con: Connection, scope: str, stamps: Mapping[bytes, str]) -> set[byte
     """Return those of these instances that must be inspected.
 
     Words and pictures cannot be traced back to single instances, so a whole study is inspected
-    again if one of its instances has changed or is gone. Unreadable instances are tried again.
+    again if one of its instances has changed or is gone. Unreadable instances are tried again,
+    and so are those that release 0.10.0 has inspected, as it found fewer faces.
     """
+    is_old = "json_type(CAST(facts AS TEXT), '$.unknown_part') IS NULL"
+    con.execute(f"DELETE FROM series WHERE scope = ? AND {is_old}", (scope,))  # noqa: S608
     query = "FROM instances JOIN series ON series = id WHERE scope = ?"
     rows = con.execute(f"SELECT study, name, stamp {query}", (scope,))
     stale = {(scope, study) for study, name, stamp in rows if stamps.get(name) != stamp}
@@ -206,6 +211,15 @@ def _faces_key(modality: str) -> str:
     return f"faces {modality.upper() or 'OT'}"
 
 
+def _with_faces(con: Connection, facts: Series, *, has_tracer: bool) -> tuple[Series, bool]:
+    """The facts of a series, given its study and decisions, and whether it `shows_no_face`."""
+    if has_tracer and facts.modality in {"CT", "MR"} and facts.rows:
+        return replace(facts, may_show_face=True, unknown_part=""), False
+    if facts.unknown_part and _choice(con, facts.unknown_part).shows_no_face:
+        return replace(facts, may_show_face=False), True
+    return facts, False
+
+
 def _found_text(answers: Sequence[bytes | None], facts: Series) -> tuple[set[Box], set[Box], bool]:
     """OCR's masks and suspects in a series, and whether it has searched each picture in full.
 
@@ -233,9 +247,15 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
     for _, own_scope, _, patient, *_ in rows:
         if own_scope and (number := msgspec.json.decode(patient, type=PatientId).number):
             patient_ids[own_scope].add(number)  # all instances of a node's study get one pseudonym
+    found_facts = {
+        key: msgspec.json.decode(packed, type=Series) for key, *_, packed, _, _, _ in rows
+    }
+    with_tracer = {
+        facts.study_uid for facts in found_facts.values() if facts.modality in TRACER_MODALITIES
+    }
     views = []
-    for key, own_scope, study, _, packed, refusal, instances, digest in rows:
-        facts = msgspec.json.decode(packed, type=Series)
+    for key, own_scope, study, _, _, refusal, instances, digest in rows:
+        facts, shows_no_face = _with_faces(con, found_facts[key], has_tracer=study in with_tracer)
         choice = _choice(con, key)
         pictures = con.execute("SELECT found FROM pictures WHERE series = ?", (key,))
         read = [answer for (answer,) in pictures]
@@ -277,6 +297,8 @@ def all_series(con: Connection, scope: str | None = None) -> list[SeriesView]:
             may_have_text=facts.may_have_text,
             may_show_face=facts.may_show_face,
             waits_for_face=waits_for_face,
+            unknown_part=facts.unknown_part,
+            shows_no_face=shows_no_face,
             is_searched=is_searched,
             is_looked_at=is_looked_at,
             why=why,
@@ -398,12 +420,23 @@ def decide(con: Connection, decisions: Decisions) -> None:
         choice(key).seen = set(known[key].suspects)
     for key in decisions.not_looked_at:
         choice(key).looked_at = None
-    for modality in decisions.allow_faces:
-        choices[_faces_key(modality)] = _Choice(allows_faces=True)
-    for modality in decisions.withhold_faces:
-        choices[_faces_key(modality)] = _Choice()
+    choices |= _face_choices(decisions, known)
     changed = ((key, encode(value)) for key, value in choices.items())
     con.executemany("REPLACE INTO choices VALUES (?, ?)", changed)
+
+
+def _face_choices(decisions: Decisions, known: Mapping[str, SeriesView]) -> dict[str, _Choice]:
+    choices = {_faces_key(name): _Choice(allows_faces=True) for name in decisions.allow_faces}
+    choices |= {_faces_key(name): _Choice() for name in decisions.withhold_faces}
+    for keys, shows_no_face in ((decisions.shows_no_face, True), (decisions.may_show_face, False)):
+        for key in keys:
+            if key not in known or not known[key].unknown_part:
+                raise LocalFault(
+                    "The review has no such series with an unknown body part.",
+                    "Look at the review again.",
+                )
+            choices[known[key].unknown_part] = _Choice(shows_no_face=shows_no_face)
+    return choices
 
 
 def _check_mask(box: Box, series: SeriesView) -> None:

@@ -32,6 +32,10 @@ class SeriesView(Frozen, kw_only=True):
     may_show_face: bool
     waits_for_face: bool
     """Whether it may show a face, and nobody has allowed faces in series of its modality."""
+    unknown_part: str = ""
+    """If no description names a body part: a token that series with these descriptions share."""
+    shows_no_face: bool = False
+    """Whether a person has said so of a series with the same `unknown_part`."""
     is_searched: bool
     """Whether OCR has read all its pictures."""
     is_looked_at: bool
@@ -109,6 +113,10 @@ class Decisions(Frozen, forbid_unknown_fields=True):
     allow_faces: tuple[str, ...] = ()
     """Modalities whose series may leave although they may show a face. A missing one is `OT`."""
     withhold_faces: tuple[str, ...] = ()
+    shows_no_face: tuple[str, ...] = ()
+    """Series with an `unknown_part`. The answer holds for all series that share it."""
+    may_show_face: tuple[str, ...] = ()
+    """Takes `shows_no_face` back."""
     not_ticked: tuple[str, ...] = ()
     """Words whose checkbox is empty.
 

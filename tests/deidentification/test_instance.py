@@ -231,21 +231,9 @@ def test_a_copy_has_no_error_that_its_original_lacks(name, tmp_path):
     [
         ({"BodyPartExamined": "KNEE"}, False),
         ({"SeriesDescription": "Abdomen kraniokaudal"}, False),
-        *(
-            ({"StudyDescription": text}, True)
-            for text in (
-                "CT Gesichtsschädel",
-                "cMRT",
-                "MRT Neurokranium",
-                "Schädelbasis",
-                "CT Felsenbein",
-                "DVT OK UK",
-                "Stroke",
-                "Polytrauma",
-                "CT_HEAD",
-                "PET whole body",
-            )
-        ),
+        ({"StudyDescription": "CT_HEAD"}, True),
+        ({"SeriesDescription": "t1_mprage"}, True),
+        ({"SOPClassUID": "1.2.840.10008.5.1.4.1.1.128", "Modality": "PT"}, True),
         ({"SOPClassUID": "1.2.840.10008.5.1.4.1.1.77.1.4", "Modality": "OT"}, True),
         ({"SOPClassUID": "1.2.840.10008.5.1.4.1.1.7", "SeriesDescription": "Head 3D"}, True),
         ({**ULTRASOUND, "BodyPartExamined": "NECK"}, False),

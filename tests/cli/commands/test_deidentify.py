@@ -49,7 +49,9 @@ def edit(file, change):
 @pytest.mark.expensive
 def test_a_run_names_the_series_that_loses_private_values_in_any_instance(folder):
     for number, (element, value) in enumerate([(0x0C, b"50"), (0x0C, b"no"), (0x29, b"no")]):
-        data = image(f"1.9.3.{number}", Modality="MR", SeriesDescription="DTI")
+        data = image(
+            f"1.9.3.{number}", Modality="MR", SeriesDescription="DTI", BodyPartExamined="KNEE"
+        )
         data.private_block(0x19, "SIEMENS MR HEADER", create=True).add_new(element, "LO", value)
         (folder / "in" / f"mr{number}").write_bytes(as_file(data))
     missing = {each["modality"]: each["missing"] for each in run("in", "out")["review"]["series"]}
@@ -114,6 +116,27 @@ def test_a_series_that_may_show_a_face_waits_and_one_tick_serves_its_modality(fo
     assert leaving("--allow-faces", "mr") == ["CT", "CT", "MR"]
     edit(table, lambda row: {"allow_faces": ""} if row["modality"] == "CT" else {})
     assert leaving() == ["MR"]
+
+
+@pytest.mark.expensive
+def test_shows_no_face_releases_only_its_description_and_never_the_ct_of_a_pet(folder):
+    (scans := folder / "scans").mkdir()
+    series = ("1.7.1", "pd"), ("1.8.1", "pd"), ("1.8.2", "t1"), ("1.9.1", "pd"), ("1.9.2", "Thorax")
+    for uid, text in series:
+        (scans / uid).write_bytes(as_file(image(f"{uid}.1", SeriesDescription=text)))
+    (scans / "pet").write_bytes(as_file(image("1.9.3.1", Modality="PT")))
+    table = folder / "out.review" / "series.csv"
+
+    def leaving():
+        run("scans", "out")
+        return len(list(folder.glob("out/**/*.dcm")))
+
+    assert "the body part of 3 of them" in CliRunner().invoke(deidentify, ["scans", "out"]).output
+    marks = iter(("x", "", "x"))
+    edit(table, lambda row: {"shows_no_face": next(marks)} if row["description"] == "pd" else {})
+    assert (leaving(), leaving()) == (2, 2)
+    edit(table, lambda _: {"shows_no_face": ""})
+    assert leaving() == 0
 
 
 @pytest.mark.parametrize(

@@ -25,19 +25,26 @@ async def nord(tmp_path):
         yield nord
 
 
-async def test_a_head_scan_is_exported_only_while_faces_are_allowed(nord, tmp_path):
-    await take_in(nord, tmp_path / "head", image("1.9.3.1", BodyPartExamined="HEAD"))
+@pytest.mark.parametrize(
+    ("text", "allow", "withhold"),
+    [("Head", "allow_faces", "withhold_faces"), ("Neuro", "shows_no_face", "may_show_face")],
+)
+async def test_a_scan_that_may_show_a_face_is_exported_only_while_it_is_allowed(
+    nord, tmp_path, text, allow, withhold
+):
+    await take_in(nord, tmp_path / "head", image("1.9.3.1", SeriesDescription=text))
     person = await browser(nord.service, tmp_path, UserRole.STAFF)
     reply = await person.post("/export/1.9", {"study": "1.9", "deidentify": "1"})
     export = reply.headers["location"]
     review = export.replace("/export/review", "/reviews")
     while (await person.get(f"{review}/progress")).status == 200:
         await trio.sleep(0.05)
-    for button, count in (("allow_faces", 1), ("withhold_faces", 2), ("allow_faces", 1)):
+    for button, count in ((allow, 1), (withhold, 2), (allow, 1)):
         with zipfile.ZipFile(io.BytesIO((await person.post(export)).body)) as packed:
             assert sum(name.startswith("DICOM/") for name in packed.namelist()) == count
-        assert f'name="{button}" value="CT"'.encode() in (await person.get(export)).body
-        await person.post(review, {button: "CT"})
+        page = (await person.get(export)).body.decode()
+        (value,) = re.findall(f'name="{button}" value="(\\w+)"', page)
+        await person.post(review, {button: value})
 
 
 async def test_no_file_of_a_reviewed_export_names_patient_or_clinic(nord, tmp_path):

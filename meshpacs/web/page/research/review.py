@@ -110,6 +110,8 @@ class ReviewViews(Views):
             not_looked_at=values("not_looked_at"),
             allow_faces=values("allow_faces"),
             withhold_faces=values("withhold_faces"),
+            shows_no_face=values("shows_no_face"),
+            may_show_face=values("may_show_face"),
         )
         await self._node.reviews.decide(name, decisions)
         if not form.get("next"):  # the script saves a tick

@@ -33,7 +33,7 @@ async def written(node, study="1.9"):
 async def test_decisions_outlast_a_restart_and_do_not_cover_later_images(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
-        text = {"SeriesDescription": "Zebra Biobank"}
+        text = {"SeriesDescription": "Zebra Biobank", "BodyPartExamined": "CHEST"}
         await take_in(nord, tmp_path / "a", image(**text), image("1.9.2.1", **ULTRASOUND | text))
         reviews = nord.service.reviews
         assert await reviews.get("r") is None
@@ -73,7 +73,7 @@ async def test_words_of_many_patients_are_ticked_in_advance_unless_they_name_a_p
         nord = await mesh.founder()
         common = {"ImageComments": "Zebra", "InstitutionAddress": "Husum"}
         others = (image(f"1.{n}.1.1", PatientID=f"P{n}", **common) for n in range(10, 20))
-        own = image(SeriesDescription="Zebra Wendelin Husum")
+        own = image(SeriesDescription="Zebra Wendelin Husum", BodyPartExamined="CHEST")
         await take_in(nord, tmp_path / "a", own, *others)
         await nord.context.executor.read(nord.context.archive.text.catch_up)
         await nord.service.reviews.prepare("r", KEY, SUBJECTS, LocalUser())
