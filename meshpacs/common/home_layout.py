@@ -10,6 +10,9 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Self, overload
 
+SOURCE_ONLY = "source-only"
+"""A file in the folder of a collection that this node does not read. No backup has its images."""
+
 
 class InBackup(Enum):
     """Whether a backup has a file."""
@@ -308,7 +311,17 @@ class HomeLayout:
     collections_file = HomeFile(
         "collections.sqlite", "collections: keys and labels", KEPT, ANEW, NONE
     )
-    collections = HomeFile("collections/", "the images of collections", NO, FAILS, NONE)
+    collection_images = HomeFile(
+        "collections/*/archive/blobs/*/*.dcm",
+        "a reader's own instances, and cases",
+        YES,
+        FAILS,
+        NONE,
+    )
+    collection_images_aside = HomeFile(
+        "collections/*/aside-*/*/*.dcm", "the same, while a study is replaced", YES, FAILS, NONE
+    )
+    collections = HomeFile("collections/", "the other images of collections", NO, FAILS, NONE)
     reviews = HomeFile("reviews/", "unfinished de-identifications", NO, FAILS, FOLLOWS)
 
     # ------------------------------------------------------------ operation

@@ -20,6 +20,7 @@ from meshpacs.common.home_layout import (
     HOME_FILES,
     NO,
     NONE,
+    SOURCE_ONLY,
     STOPS,
     UNREAD,
     HomeLayout,
@@ -71,7 +72,7 @@ H = HomeLayout
 AFTER_A_FAULT = {
     H.temporary, H.damaged_stores, H.former, H.unconfirmed_key, H.torn_roster, H.next_viewer,
     H.replaced, H.restoring, H.damaged_unreleased, H.inherited_backup, H.backup_work,
-    H.damaged_decisions, H.unreadable, H.backup_failure, H.unlisted,
+    H.damaged_decisions, H.unreadable, H.backup_failure, H.unlisted, H.collection_images_aside,
 }  # fmt: skip
 """Rows of which a home has no file while all goes well."""
 
@@ -108,6 +109,8 @@ def test_a_backup_has_the_files_that_the_table_says(used):
     saved = BackupFolder(used.backup).complete_record().files
     names = (name for name in files_in(used.home) if home_file(name) is not H.archive)
     expected = {name for name in names if home_file(name).backup is not NO}
+    for marker in used.home.collections.glob(f"*/{SOURCE_ONLY}"):
+        expected = {name for name in expected if marker.parent.name not in name}
     assert {name for name in saved if home_file(name) is not H.archive} == expected
 
 
@@ -272,6 +275,7 @@ DAMAGEABLE = [
     not in {
         *AFTER_A_FAULT,
         *ELSEWHERE,
+        H.collection_images,  # damaged for `H.collections`
         H.locks,
         H.sqlite_logs,
         H.restored,

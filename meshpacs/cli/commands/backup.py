@@ -107,8 +107,8 @@ def backup(
     Exits with 1 if images, keys or other files that cannot be made again are missing or damaged in
     the home: their good copies stay in the backup.
 
-    A new backup is encrypted. It counts only after `meshpacs backup-key`, which a terminal offers
-    first.
+    A new backup is encrypted. Until its key is saved with `meshpacs backup-key`, which a terminal
+    offers first, the backup does not count, and the command exits with 1.
     """
     from meshpacs.node.core.view_json import to_json
     from meshpacs.operation.backup.backup import back_up, needs_paper_first, without_paper
@@ -147,7 +147,7 @@ def backup(
         "tally": to_json(done.tally),
     }
     is_whole = not (done.missing or any(file.is_problem for file in done.kept))
-    yield Answer(document, incomplete=not (is_whole and done.tally.complete))
+    yield Answer(document, incomplete=needs_paper or not (is_whole and done.tally.complete))
     yield from _backup_lines(done, folder, is_whole=is_whole)
     for problem in _why_it_does_not_count(home, folder, needs_paper=needs_paper):
         yield warning(problem.what)

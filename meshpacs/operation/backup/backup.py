@@ -43,6 +43,7 @@ from meshpacs.node.core.home import FORMAT_OF_0_9_0, Home
 from meshpacs.node.core.stored_identity import read_identity, read_stored_identity
 from meshpacs.operation.backup.catalog import NOTES, Decisions, open_catalog
 from meshpacs.operation.backup.coding import Encrypted
+from meshpacs.operation.backup.collection_files import collection_files
 from meshpacs.operation.backup.folder import (
     HIDDEN,
     INDEX,
@@ -437,7 +438,7 @@ class _Backup(Component):
             self._target.clear_work()
             made_us = wall_us()
             hidden, _ = self._hidden()
-            files = self._copy_files()
+            files = self._copy_files() | self._copy_collections(verify=verify)
             with closing(open_index(self._target.plain_file(files[INDEX]))) as index:
                 _check_complete(index)
                 if verify:
@@ -488,6 +489,26 @@ class _Backup(Component):
                     files[(HIDDEN / path.relative_to(hidden)).as_posix()] = digest
                 else:
                     files[path.relative_to(self._home.folder).as_posix()] = digest
+        return files
+
+    def _copy_collections(self, *, verify: bool) -> dict[str, str]:
+        """Copy the `collection_files` that the backup lacks; return the digests of all."""
+        previous = self._target.record()
+        files = {}
+        for path in collection_files(self._home):
+            name = path.relative_to(self._home.folder).as_posix()
+            # A blob is named after its contents, so its copy stays right even if it gets damaged.
+            is_blob = home_file(name) is Home.collection_images
+            digest = previous.files.get(name) if previous and is_blob else None
+            if digest and (
+                self._target.is_intact(digest)
+                if verify
+                else self._target.stored_file(digest).exists()
+            ):
+                files[name] = digest
+            else:
+                with suppress(FileNotFoundError):  # withdrawn meanwhile
+                    files[name] = self._target.add_file(partial(copy_file, path))
         return files
 
     def _copy(self, path: Path) -> str | None:

@@ -33,6 +33,7 @@ from meshpacs.node.core.stored_identity import read_stored_identity
 from meshpacs.node.restored.wait_file import mark_unheard
 from meshpacs.operation.backup.backup import Show, note_coding, note_made, only_backup
 from meshpacs.operation.backup.catalog import open_catalog
+from meshpacs.operation.backup.collection_files import COLLECTION_ROWS
 from meshpacs.operation.backup.folder import (
     HIDDEN,
     INDEX,
@@ -195,7 +196,7 @@ def _is_dispensable(name: str) -> bool:
     row = home_file(name)
     if row is None or row is Home.boot_file:  # the last boot number may be ahead of the clock
         return False
-    return row.damaged is IfDamaged.ANEW and not row.is_protected
+    return row in COLLECTION_ROWS or (row.damaged is IfDamaged.ANEW and not row.is_protected)
 
 
 def _sets_policy(backup: BackupFolder, record: BackupRecord) -> bool:

@@ -54,12 +54,12 @@ def test_a_new_backup_is_encrypted_asks_a_script_nothing_and_its_restore_asks_fo
     old, new = ("--home", str(home.folder)), ("--home", str(tmp_path / "new"))
     disk = str(tmp_path / "disk")
     saved = run(*old, "backup", disk)
-    assert (saved.return_value, "does not count yet" in saved.output) == (0, True)
+    assert (saved.return_value, "does not count yet" in saved.output) == (1, True)
     paper = home.s3_key.read_text()
     assert paper not in saved.output
     assert paper in run(*old, "backup-key", answer=paper).stdout
-    document = json.loads(run(*old, "backup", disk, "--json").stdout)
-    assert (document["encrypted"], document["needs_paper"]) == (True, False)
+    document = json.loads((saved := run(*old, "backup", disk, "--json")).stdout)
+    assert (saved.return_value, document["encrypted"], document["needs_paper"]) == (0, True, False)
     assert run(*old, "restore", disk, "--check").return_value == 0
     assert "no key was typed" in str(run(*new, "restore", disk).exception)
     assert run(*new, "restore", disk, answer=f" {paper.lower()}\r\n").return_value == 0
@@ -81,7 +81,7 @@ def test_a_terminal_shows_the_key_first_and_until_it_is_typed_back(home, paper, 
     words = "--home", str(home.folder), "backup", str(tmp_path / "disk")
     later = run(*words, answer="\n")
     assert later.output.index(paper) < later.output.index("has everything")
-    assert (later.return_value, "does not count yet" in later.output) == (0, True)
+    assert (later.return_value, "does not count yet" in later.output) == (1, True)
     typed = run(*words, answer=f"{paper[1:]}\n{paper}\n")
     assert "Compare it" in typed.output
     assert (typed.return_value, "not on paper" in typed.output) == (0, False)

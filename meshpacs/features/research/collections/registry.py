@@ -11,6 +11,7 @@ import trio
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.common.disk import disk_faults, make_folder, remove_folder
 from meshpacs.common.errors import Damaged, LocalFault
+from meshpacs.common.home_layout import SOURCE_ONLY
 from meshpacs.common.ids import NodeId
 from meshpacs.common.limits import MAX_COLLECTIONS
 from meshpacs.common.workers import Worker, logged
@@ -122,6 +123,9 @@ class Registry(ABC):
             config.keep_free_mib * MIB,
         )
         collection = Collection(self.shared, self.store, state, executor)
+        if not collection.is_reader:
+            with suppress(OSError):  # then backups have its images, too
+                await trio.Path(collection.folder / SOURCE_ONLY).touch(0o600)
         workers = list(self.create_workers(collection))
         self.by_id[collection.id] = collection
         self.unopened.discard(collection.id)

@@ -23,6 +23,7 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.outgoing.gate import OtherMember, Withheld
+from meshpacs.operation.backup.restore import restore
 from tests.features.research.collections.lab import QUERY, TERMS, ct, research, store
 from tests.node.whole_nodes import ALL_STUDIES, uids
 from tests.operation.backup.backed_up_nodes import back_up_plain
@@ -225,6 +226,34 @@ async def test_a_restored_source_learns_what_it_has_released_and_withdrawn(asked
     await north.service.collections.opt_out(PatientId("ID77B", ""))
     await asked.settled(north)
     assert held(asked) == 0
+
+
+async def test_a_backup_has_a_readers_own_instances_until_their_study_is_withdrawn(
+    released, tmp_path
+):
+    north, lab = released.north, released.lab
+    uid = released.at(north).pseudonyms.uid(STUDY)
+    await released.at(lab).add_file(ct(9, "X", StudyInstanceUID=uid))
+    entries = set(released.at(lab).archive.study_entries(uid))
+
+    def saved(node, name):
+        files = back_up_plain(node.home, tmp_path / name, lambda *_: None).record.files
+        return sum(file.startswith("collections/") for file in files)
+
+    async def restore_lab():
+        await lab.stop()
+        shutil.rmtree(lab.home.folder)
+        restore(tmp_path / "old", lab.home, lambda *_: None)
+        await lab.start()
+
+    assert (saved(north, "source"), saved(lab, "old"), saved(lab, "new")) == (0, 1, 1)
+    await restore_lab()
+    await until(lambda: set(released.at(lab).archive.study_entries(uid)) == entries)
+    await north.service.collections.opt_out(PatientId("ID77A", ""))
+    await released.settled(north)
+    assert saved(lab, "new") == 0
+    await restore_lab()
+    await until(lambda: not released.at(lab).archive.study_entries(uid))
 
 
 async def test_a_readers_own_instances_stay_when_a_study_has_grown_and_is_released_again(released):

@@ -13,6 +13,8 @@ from meshpacs.features.research.teaching import case_search as finding
 from meshpacs.features.research.teaching.publishing import _check_text
 from meshpacs.mesh.protocol.messages import FindCases, OpenCollection
 from meshpacs.node.erasure.reasons import EraseReason
+from meshpacs.operation.backup.backup import back_up
+from meshpacs.operation.backup.restore import restore
 from tests.features.research.collections.lab import research, store
 from tests.features.research.teaching.community import (
     ROOT,
@@ -175,11 +177,34 @@ async def test_publishing_again_replaces_a_case_also_at_a_clinic_that_was_off(cl
 
 
 @pytest.mark.expensive
+@pytest.mark.parametrize("since", ["nothing", "withdrawn", "published again"])
+async def test_a_restore_brings_back_a_case_unless_it_has_changed_since(clinics, tmp_path, since):
+    north, south, _ = clinics
+    uid = await publish(north, 1, "First")
+    back_up(north.home, tmp_path / "backup", lambda *_: None, encrypt=False)
+    if since == "withdrawn":
+        await north.service.publishing.withdraw("chest", uid)
+    elif since == "published again":
+        await publish(north, 1, "Second")
+    await act(south, "ask")
+    await north.stop()
+    shutil.rmtree(north.home.folder)
+    restore(tmp_path / "backup", north.home, lambda *_: None)
+    await north.start()
+    await act(south, "ask")
+    if since == "nothing":
+        assert await diagnoses(south) == ["First"]
+        assert (await opened(south, uid)).diagnosis == "First"
+    else:
+        await until(lambda: not chest(north).archive.study_uids())
+
+
+@pytest.mark.expensive
 async def test_a_case_whose_files_are_lost_is_listed_and_the_end_deletes_all(clinics):
     north, south, _ = clinics
     await publish(north, 1)
     await north.stop()
-    shutil.rmtree(north.home.collections)  # which no backup has
+    shutil.rmtree(north.home.collections)
     await north.start()
     assert [(e.original, e.diagnosis) for e in await north.service.publishing.own()] == [
         (STUDY, "")
