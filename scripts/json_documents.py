@@ -10,7 +10,7 @@ from meshpacs.common.problems import Problem
 from meshpacs.common.tally import Tally
 from meshpacs.deidentification.pseudonym_table import PseudonymRow
 from meshpacs.deidentification.views import ReviewView
-from meshpacs.dicom.ae_activity import AeActivity
+from meshpacs.dicom.ae_activity import AeActivity, RefusedCaller
 from meshpacs.dicom.scp.worklist_entries import Entry
 from meshpacs.dicom.scp.worklist_warnings import Warnings
 from meshpacs.features.attachments.attachments import AttachedView
@@ -482,6 +482,7 @@ OTHER_SYSTEMS = {
             port="0 if it has none.",
         ),
         shared=Keys(SharedDestinationView, note="Only for `list`: AEs that other clinics share."),
+        refused_callers=Keys(RefusedCaller, note="Only for `list`: the newest first."),
     ),
     "dicom tls init, dicom tls list, dicom tls page-authority": Keys(
         "authority_file page_authority_file",

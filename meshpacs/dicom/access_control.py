@@ -1,32 +1,39 @@
-"""Decides which AE may open an association, and what it may do."""
+"""Decides which AE may open an association, and what it may do.
+
+One rule watches the devices. A listed title or host is a problem once the same request has failed
+`REPEATED` times in a row: its association, a service that it may not use, its C-STOREs or its
+C-MOVEs. The problem ends when that request succeeds, the node's settings would let it succeed, or
+the device gives up. Images that do not arrive cost more than a needless alert, so a caller that
+only may be a listed device counts, too, while that device is silent.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 
 from cachetools import FIFOCache
 
 from meshpacs.common import quoting
 from meshpacs.common.addresses import is_ae_title, is_loopback
 from meshpacs.common.clock import wall_us
+from meshpacs.common.ids import Micros
 from meshpacs.common.limits import MIN_PDU_BYTES
 from meshpacs.common.logger import log
 from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.dates import DAY_US
-from meshpacs.dataset.uids import Service
+from meshpacs.dataset.uids import Service, service_of
 from meshpacs.dicom.ae_activity import silent_entries
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe, move_command
 from meshpacs.dicom.local_accounts import Account
 from meshpacs.dicom.protocol import pdu
 from meshpacs.node.core.checks import time_of
-from meshpacs.node.incoming.recent_callers import RecentCaller, RecentCallers
+from meshpacs.node.incoming.recent_callers import Failure, RecentCaller, RecentCallers
 
 MAX_REMEMBERED = 1024
 """Log entries that `RepeatFilter` remembers."""
 
 REPEATED = 3
-"""Rejections in a row from which a listed device is a problem."""
+"""Failed attempts in a row from which a listed device is a problem."""
 
 NAMED_HOSTS = 3
 """Addresses that a problem names."""
@@ -95,88 +102,125 @@ class AccessControl(Mutable):
                 )
 
     def refused_devices(self) -> Iterator[Problem]:
-        """Name the listed devices that keep being refused an association or a service."""
-        yield from self._rejected_titles()
-        yield from self._denied_services()
-
-    def _denied_services(self) -> Iterator[Problem]:
+        """Name the listed devices that keep failing; each title once, whoever uses it."""
         now_us = wall_us()
+        by_title: dict[str, list[tuple[RecentCaller, Failure]]] = {}
         for caller in self.recent.all():
-            allowed = self.ae_registry.allows(caller.title, caller.host)
-            denied = sorted(
-                service
-                for service, (count, _) in caller.recent_denials(now_us).items()
-                if count >= REPEATED and service not in allowed
-            )
-            if allowed and denied:
-                yield Problem(
-                    Health.DEGRADED,
-                    "The AE {calling} at {host} keeps asking for services that it may not use: "
-                    "{services}.",
-                    "To allow them, run `{command}`. Otherwise turn them off at the device.",
-                ).format(
-                    calling=caller.title,
-                    host=caller.host,
-                    services=", ".join(denied),
-                    command=self.command_that_allows(caller.title, caller.host, denied),
-                )
-
-    def _rejected_titles(self) -> Iterator[Problem]:
-        """Name the listed titles that keep being rejected, each once, whoever uses them."""
-        now_us = wall_us()
-        callers = self.recent.all()
-        trying: dict[str, list[RecentCaller]] = {}
-        for caller in callers:
-            if caller.keeps_trying(now_us):
-                trying.setdefault(caller.title, []).append(caller)
-        for title, rejected in trying.items():
-            # A title that was served while others used it has to be silent for a day. Otherwise a
+            for failure in caller.recent_failures(now_us).values():
+                by_title.setdefault(caller.title, []).append((caller, failure))
+        for title, failing in by_title.items():
+            # A title that was served while others used it has to be silent for a day. Otherwise an
             # outsider could cause an alert in each pause of the device, from a new address.
-            first_us = max(min(caller.rejected_since_us for caller in rejected), now_us - DAY_US)
-            silent = partial(
-                silent_entries, title, entries=self.ae_registry.titled(title), callers=callers
-            )
-            refused = [
-                caller
-                for caller in rejected
-                if caller.rejections >= REPEATED
-                if self._is_device(caller, silent(min(caller.rejected_since_us, first_us)))
+            first_us = max(min(failure.since_us for _, failure in failing), now_us - DAY_US)
+            lasting = [
+                (caller, failure)
+                for caller, failure in failing
+                if failure.attempts >= REPEATED and self._would_fail(caller, failure, first_us)
             ]
-            if refused:
-                since_us = min(caller.rejected_since_us for caller in refused)
-                hosts = [caller.host for caller in refused]
-                yield Problem(
-                    Health.DEGRADED,
-                    "The AE {calling} keeps being refused: {n} times since {time}, from {hosts}.",
-                    self._remedy(refused, silent(since_us)),
-                ).format(
-                    calling=title,
-                    n=sum(caller.rejections for caller in refused),
-                    time=time_of(since_us, now_us),
-                    hosts=", ".join(hosts[:NAMED_HOSTS]) + (", …" if hosts[NAMED_HOSTS:] else ""),
-                )
-
-    def _is_device(self, caller: RecentCaller, silent: Sequence[RemoteAe]) -> bool:
-        """Whether a rejected caller may be a listed device, and would be rejected again."""
-        is_listed = bool(self.ae_registry.allows(caller.title, caller.host))
-        if caller.rejected == "address":
-            return not is_listed and bool(silent)
-        if caller.rejected == "called":
-            return is_listed and caller.detail not in self.own_titles()
-        return is_listed and caller.rejected == "other" and bool(caller.listed_as)
-
-    def _remedy(self, refused: Sequence[RecentCaller], silent: Sequence[RemoteAe]) -> str:
-        """The remedy for the rejected callers of one title. Its listed address comes first."""
-        caller = next((caller for caller in refused if caller.listed_as), refused[0])
-        if caller.rejected == "called":
-            return phrase(
-                "It calls another AE title. Enter {title} at the device.",
-                title=self.own_titles()[0],
+            if not lasting:
+                continue
+            hosts = list(dict.fromkeys(caller.host for caller, _ in lasting))
+            caller, failure = max(
+                lasting, key=lambda pair: (bool(pair[0].listed_as), pair[1].last_us)
             )
-        if caller.rejected == "other":
-            return caller.detail
-        host = caller.host if len(refused) == 1 else "ADDRESS"
-        return self._address_remedy(caller.title, host, silent)
+            if self.ae_registry.allows(title, caller.host):
+                remedy = self._remedy(caller, failure)
+            else:
+                silent = self._silent_devices(caller, failure, first_us)
+                remedy = self._entry_remedy(title, "ADDRESS" if hosts[1:] else caller.host, silent)
+            yield Problem(
+                Health.DEGRADED,
+                "The AE {calling} keeps being refused: {n} times since {time}, from {hosts}.",
+                remedy,
+            ).format(
+                calling=title,
+                n=failure.attempts,
+                time=time_of(failure.since_us, now_us),
+                hosts=", ".join(hosts[:NAMED_HOSTS]) + (", …" if hosts[NAMED_HOSTS:] else ""),
+            )
+
+    def _would_fail(self, caller: RecentCaller, failure: Failure, first_us: Micros) -> bool:
+        """Whether a caller may be a listed device, and its next attempt would fail, too."""
+        allowed = self.ae_registry.allows(caller.title, caller.host)
+        if not allowed:
+            return bool(self._silent_devices(caller, failure, first_us))
+        match failure.why:
+            case "unlisted" | "address":
+                return False
+            case "disk_full":  # it is a problem of its own
+                return False
+            case "called":
+                return failure.detail not in self.own_titles()
+            case "service":
+                return failure.detail not in allowed
+            case "no_port":
+                return not self.ae_registry.destination(failure.detail)
+            case _:
+                return bool(caller.listed_as)
+
+    def _silent_devices(
+        self, caller: RecentCaller, failure: Failure, first_us: Micros
+    ) -> list[RemoteAe]:
+        """The entries that a rejected caller may belong to: by its title, or else by its host."""
+        if failure.why not in ("unlisted", "address", "called") or not is_ae_title(caller.title):
+            return []
+        since_us = min(failure.since_us, first_us)
+        callers = self.recent.all()
+        titled = self.ae_registry.titled(caller.title) if failure.why == "address" else ()
+        if silent := silent_entries(caller.title, since_us, titled, callers):
+            return silent
+        at_host = self.ae_registry.at_host(caller.host)
+        is_silent = all(silent_entries(ae.title, since_us, [ae], callers) for ae in at_host)
+        return list(at_host) if is_silent else []
+
+    def _remedy(self, caller: RecentCaller, failure: Failure) -> str:
+        """The reason and the remedy for a caller that has an entry."""
+        match failure.why:
+            case "called":
+                return phrase(
+                    "It calls another AE title. Enter {title} at the device.",
+                    title=self.own_titles()[0],
+                )
+            case "service":
+                return phrase(
+                    "It may not use the service {service}. To allow it, run `{command}`. Otherwise "
+                    "turn it off at the device.",
+                    service=failure.detail,
+                    command=self.command_that_allows(caller.title, caller.host, [failure.detail]),
+                )
+            case "no_port":
+                listed = next(iter(caller.listed_as), caller.host)
+                host = listed if failure.detail == caller.title else "HOST"
+                words = [failure.detail, f"[{host}]:PORT" if ":" in host else f"{host}:PORT"]
+                return phrase(
+                    "It retrieves to {title}, for which no port is listed. Run `{command}`.",
+                    title=failure.detail,
+                    command=f"meshpacs dicom ae add {quoting.join(words)}",
+                )
+            case "not_delivered":
+                return phrase(
+                    "Its C-MOVE fails: {reason}. Check the destination's port and firewall, and "
+                    "retrieve again.",
+                    reason=failure.detail.removesuffix("."),
+                )
+            case "image" | "failed":
+                return phrase(
+                    "Its images are not stored: {reason} Correct that, and send them again.",
+                    reason=failure.detail,
+                )
+            case _:
+                return failure.detail
+
+    def _entry_remedy(self, calling: str, host: str, silent: Sequence[RemoteAe]) -> str:
+        """The reason and the remedy for a caller without an entry. One of `silent` may be its."""
+        if silent[0].title == calling:
+            return self._address_remedy(calling, host, silent)
+        return phrase(
+            "Its address is listed for {title}. If it is that device, enter that AE title there "
+            "again, or run `{command}`.",
+            title=silent[0].title,
+            command=self.command_that_allows(calling, host, silent[0].services),
+        )
 
     def _address_remedy(self, calling: str, host: str, silent: Sequence[RemoteAe]) -> str:
         """The remedy for a listed title at another address. One of `silent` may be its entry."""
@@ -207,6 +251,15 @@ class AccessControl(Mutable):
         for service in services:
             words += ["--service", service]
         return f"meshpacs dicom ae add {quoting.join(words)}"
+
+    def _is_attempt_of_device(self, request: pdu.AssociateRequest, host: str) -> bool:
+        """Whether a rejected request counts towards a problem.
+
+        A C-ECHO counts only with a listed title: some modalities send nothing until it is answered.
+        """
+        services = {service_of(context.abstract_syntax) for context in request.contexts}
+        is_from_device = bool(self.ae_registry.at_host(host)) and services != {Service.ECHO}
+        return is_from_device or bool(self.ae_registry.titled(request.calling))
 
     def rejection_of(
         self,
@@ -258,7 +311,8 @@ class AccessControl(Mutable):
         else:
             return None
         detail = mend if kind == "other" else detail
-        self.recent.note(request.calling, host, kind, detail, listed_as=listed_as)
+        counts = self._is_attempt_of_device(request, host)
+        self.recent.note(request.calling, host, kind, detail, listed_as=listed_as, counts=counts)
         why = pdu.describe_reject(reject)
         if self._logged.is_new(request.called, request.calling, host, why):
             log.warning(

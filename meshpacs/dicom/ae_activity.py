@@ -5,9 +5,10 @@ change of its address, a second device, or an outsider. The one evidence that th
 whether the entry's own address has been served since.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from meshpacs.common.ids import Micros
+from meshpacs.common.limits import MAX_RECENT_CALLERS
 from meshpacs.common.structs import Frozen
 from meshpacs.dicom.ae_registry import RemoteAe
 from meshpacs.node.incoming.recent_callers import RecentCaller
@@ -23,6 +24,46 @@ class AeActivity(Frozen):
     refused_host: str
     refused_why: str
     """Why the AE was last refused: the `refusal` of a recent caller, such as `address`."""
+
+
+class RefusedCaller(Frozen):
+    """A recent caller that was refused, whether it is listed or not."""
+
+    title: str
+    host: str
+    at_us: Micros
+    """When it last called."""
+    why: str
+    """As `refused_why`."""
+    detail: str
+    """The called AE title, the services, the move destination or the error; may be empty."""
+
+
+def refused_callers(
+    entries: Sequence[RemoteAe], callers: Sequence[RecentCaller]
+) -> Iterator[RefusedCaller]:
+    """The most recent callers that were refused, and have not been approved or served since."""
+    for caller in callers[:MAX_RECENT_CALLERS]:
+        if is_approved(caller, entries):
+            continue
+        if caller.rejected:
+            why, detail = caller.rejected, caller.detail
+        elif caller.refused_services:
+            why, detail = "service", " ".join(caller.refused_services)
+        elif failure := caller.failed_transfer:
+            why, detail = failure.why, failure.detail
+        else:
+            continue
+        yield RefusedCaller(caller.title, caller.host, caller.at_us, why, detail)
+
+
+def is_approved(caller: RecentCaller, entries: Iterable[RemoteAe]) -> bool:
+    """Whether the registry now allows the association or services that a caller was refused."""
+    return (caller.lacks_entry or bool(caller.refused_services)) and any(
+        (entry.title, entry.host) == (caller.title, caller.host)
+        and set(caller.refused_services) <= set(entry.services)
+        for entry in entries
+    )
 
 
 def activity_of(

@@ -289,6 +289,22 @@ def move_ae(file: Path, title: str, host: str, former: str | None = None) -> Rem
     return moved
 
 
+def change_ae(file: Path, title: str, host: str, *, port: int, services: tuple[str, ...]) -> None:
+    """Replace the port and the services of a listed AE.
+
+    Raises:
+        LocalFault: it is not listed, a value is wrong, or the file cannot be read.
+    """
+    with locked(file):
+        entries = read_ae_registry(file)
+        old = _named(entries, title, host)[0]
+        new = replace(old, port=port, services=services)
+        check_entry(new, phrase("The new AE"))
+        write_ae_registry(file, [new if entry == old else entry for entry in entries])
+    detail = f"AE {title} at {new.address} changed to {' '.join(services)}"
+    record_change(file.parent, detail, old.credentials, new.credentials)
+
+
 def move_command(title: str, host: str, former: str | None = None) -> str:
     """The shell command for `move_ae`."""
     words = [title, host] if former is None else [title, host, "--from", former]
@@ -551,6 +567,10 @@ class AeRegistry:
     def titled(self, title: str) -> tuple[RemoteAe, ...]:
         """Entries with this title, at whichever host."""
         return tuple(entry for entry in self._entries if entry.title == title)
+
+    def at_host(self, host: str) -> tuple[RemoteAe, ...]:
+        """Entries for this one address, with whichever title."""
+        return tuple(ae for ae in self._entries if ae.is_one_host and self._applies(ae, host))
 
     def entries_for(self, title: str, host: str) -> tuple[RemoteAe, ...]:
         """Entries that apply to a caller with this title and address."""

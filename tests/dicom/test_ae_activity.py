@@ -9,7 +9,7 @@ from meshpacs.common.structs import replace
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.dicom import access_control
 from meshpacs.dicom.access_control import REPEATED, AccessControl
-from meshpacs.dicom.ae_activity import activity_of
+from meshpacs.dicom.ae_activity import activity_of, refused_callers
 from meshpacs.dicom.ae_registry import (
     RemoteAe,
     add_ae,
@@ -17,13 +17,15 @@ from meshpacs.dicom.ae_registry import (
     read_ae_registry,
     write_ae_registry,
 )
-from meshpacs.dicom.protocol.pdu import AssociateRequest, UserInformation
+from meshpacs.dicom.protocol.pdu import AssociateRequest, ProposedContext, UserInformation
 from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.node.incoming import recent_callers
 from tests.dicom.running_server import FakeAeRegistry
 
 OLD, NEW, THIRD = "192.0.2.7", "192.0.2.8", "192.0.2.9"
 CT = RemoteAe("CT1", OLD, 104)
+CT_IMAGE = "1.2.840.10008.5.1.4.1.1.2"
+VERIFICATION = "1.2.840.10008.1.1"
 
 
 class Clinic:
@@ -36,12 +38,23 @@ class Clinic:
     def list(self, *entries: RemoteAe) -> None:
         self.access.ae_registry = FakeAeRegistry(*entries)
 
-    def call(self, host, times=1, *, title="CT1", called="MESHPACS") -> None:
-        request = AssociateRequest(called, title, (), UserInformation(0, "1.2"))
+    def call(self, host, times=1, *, title="CT1", called="MESHPACS", wants=CT_IMAGE) -> None:
+        contexts = (ProposedContext(1, wants, ("1.2.840.10008.1.2",)),)
+        request = AssociateRequest(called, title, contexts, UserInformation(0, "1.2"))
         for _ in range(times):
             self.now_us += SECOND
             if self.access.rejection_of(request, host) is None:
                 self.access.recent.note(title, host, listed_as=self.access.listed_as(title, host))
+
+    def fail(self, wanted, why, detail="", times=REPEATED) -> None:
+        for _ in range(times):
+            self.call(OLD)
+            self.access.recent.note_failure("CT1", OLD, wanted, why=why, detail=detail)
+
+    def nightly(self, **call) -> None:
+        for _ in range(7):
+            self.now_us += DAY_US
+            self.call(OLD, **call)
 
     @property
     def problems(self):
@@ -58,6 +71,77 @@ def clinic(monkeypatch) -> Clinic:
     for module in (access_control, recent_callers):
         monkeypatch.setattr(module, "wall_us", lambda: clinic.now_us)
     return clinic
+
+
+EVENTS = {
+    "is served": lambda clinic: clinic.call(OLD),
+    "stores": lambda clinic: (clinic.call(OLD), clinic.access.recent.note_study("CT1", OLD)),
+    "retrieves": lambda clinic: clinic.access.recent.note_success("CT1", OLD, "move"),
+    "queries each day": lambda clinic: clinic.nightly(wants="1.2.840.10008.5.1.4.1.2.2.1"),
+    "nightly echo": lambda clinic: clinic.nightly(wants=VERIFICATION),
+    "nightly echo of a monitor": lambda clinic: clinic.nightly(title="MON", wants=VERIFICATION),
+    "port scan": lambda clinic: clinic.call(THIRD, 50, title="NMAP", called="ANY-SCP"),
+    "new title": lambda clinic: clinic.call(OLD, REPEATED, title="FACTORY"),
+    "title in lower case": lambda clinic: clinic.call(OLD, REPEATED, title="ct1"),
+    "factory reset": lambda clinic: clinic.call(OLD, REPEATED, title="FACTORY", called="PACS"),
+    "new address": lambda clinic: clinic.call(NEW, REPEATED),
+    "echo to a wrong title": lambda clinic: clinic.nightly(called="PACS", wants=VERIFICATION),
+    "invalid images": lambda clinic: clinic.fail("store", "image", "No study UID."),
+    "one invalid study": lambda clinic: clinic.fail("store", "image", times=1),
+    "full disk": lambda clinic: clinic.fail("store", "disk_full"),
+    "moves without a port": lambda clinic: clinic.fail("move", "no_port", "CT1"),
+    "moves into a firewall": lambda clinic: clinic.fail("move", "not_delivered", "No answer"),
+    "has no port": lambda clinic: clinic.list(replace(CT, port=0)),
+    "gets a port": lambda clinic: clinic.list(CT),
+    "new title is approved": lambda clinic: clinic.list(CT, replace(CT, title="FACTORY")),
+    "has a second title": lambda clinic: clinic.list(CT, replace(CT, title="CT1_PRINT")),
+    "its network is listed": lambda clinic: clinic.list(replace(CT, host="192.0.2.0/24")),
+}
+
+
+@pytest.mark.parametrize(
+    ("history", "remedy"),
+    [
+        ("port scan", None),
+        ("its network is listed, port scan", None),
+        ("nightly echo", None),
+        ("stores, nightly echo of a monitor", None),
+        ("has no port, queries each day", None),
+        ("one invalid study, stores, one invalid study, stores, one invalid study", None),
+        ("full disk", None),
+        ("new title, new title is approved", None),
+        ("has a second title, new title, is served", None),
+        ("new title, stores, new title", None),
+        ("invalid images, stores", None),
+        ("has no port, moves without a port, gets a port", None),
+        ("moves into a firewall, retrieves", None),
+        ("stores, new title", f"ae add FACTORY {OLD} --service echo"),
+        ("stores, title in lower case", "listed for CT1"),
+        ("stores, factory reset", "listed for CT1"),
+        ("stores, new address", f"ae move CT1 {NEW}"),
+        ("echo to a wrong title", "Enter MESHPACS"),
+        ("stores, invalid images", "not stored: No study UID."),
+        ("invalid images, is served", "not stored: No study UID."),
+        ("has no port, moves without a port, is served", f"ae add CT1 {OLD}:PORT"),
+        ("moves into a firewall, stores", "fails: No answer. Check"),
+    ],
+)
+def test_only_a_device_that_keeps_failing_is_a_problem(clinic, history, remedy):
+    for event in history.split(", "):
+        EVENTS[event](clinic)
+    assert [remedy in problem.mend for problem in clinic.problems] == ([True] if remedy else [])
+
+
+def test_refused_callers_are_listed_until_they_are_approved_or_served(clinic):
+    clinic.call(NEW, title="US1")
+    clinic.fail("store", "image", "No study UID.", times=1)
+    refused = refused_callers([CT], clinic.access.recent.all())
+    assert [(caller.title, caller.why, caller.detail) for caller in refused] == [
+        ("CT1", "image", "No study UID."),
+        ("US1", "unlisted", ""),
+    ]
+    clinic.access.recent.note_study("CT1", OLD)
+    assert not list(refused_callers([CT, RemoteAe("US1", NEW)], clinic.access.recent.all()))
 
 
 @pytest.mark.parametrize("end", ["served", "moved", "removed", "given up"])
@@ -88,7 +172,7 @@ def test_a_service_that_a_listed_device_keeps_asking_for_is_a_problem(clinic, en
     for _ in range(REPEATED):
         assert not clinic.problems
         clinic.call(OLD, 2)  # it gets its worklist, and then cannot store
-        clinic.access.recent.note_denial("CT1", OLD, ["store"])
+        clinic.access.recent.note_failure("CT1", OLD, "store", why="service", detail="store")
     clinic.now_us += 2 * DAY_US
     (problem,) = clinic.problems
     assert f"`meshpacs dicom ae add CT1 {OLD} --service store`" in problem.mend

@@ -581,7 +581,7 @@ async def test_an_association_for_nothing_but_refused_services_is_counted(allowe
         server.associate(),
     ):
         (caller,) = server.dicom_server._context.access_control.recent.all()
-    assert caller.denials.keys() == denied
+    assert caller.failures.keys() == denied
 
 
 @pytest.mark.usefixtures("elsewhere")

@@ -28,6 +28,7 @@ from meshpacs.dicom.protocol.negotiation import Context
 from meshpacs.dicom.protocol.pdu import Pdu, PdvFragment
 from meshpacs.dicom.scu.requestor import NotReached
 from meshpacs.dicom.tls_key_store import TlsCredentials
+from meshpacs.node.incoming.recent_callers import RecentCallers
 from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
 from meshpacs.node.service import NodeService
 from meshpacs.node.storage_commitment import RequestNotAccepted
@@ -118,6 +119,8 @@ class AcceptedAssociation(Mutable):
     """Counts of served requests, for the log."""
     not_stored_reason: NotStoredReason = NotStoredReason.FAILED
     """Why the last refused instance was not stored."""
+    not_stored_detail: str = ""
+    recent: RecentCallers = field(default_factory=RecentCallers)
     new_study: str = ""
     """The study of the last instance that was stored."""
     operation: Operation | None = None

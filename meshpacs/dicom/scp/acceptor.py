@@ -135,8 +135,9 @@ async def serve_association(
         scp.credentials,
         scp.issuer,
         tuple(sorted(service.value for service in refused if service and service not in allowed)),
+        recent=scp.access_control.recent,
     )
-    recent = scp.access_control.recent
+    recent = association.recent
     recent.note(
         request.calling,
         host,
@@ -146,8 +147,9 @@ async def serve_association(
     )
     accepted = (context.abstract_syntax for context in agreement.contexts.values())
     only_echo = all(service_of(uid, private_classes) is Service.ECHO for uid in accepted)
-    if association.refused and only_echo:
-        recent.note_denial(request.calling, host, association.refused)
+    if only_echo:
+        for denied in association.refused:
+            recent.note_failure(request.calling, host, denied, why="service", detail=denied)
     await connection.accept(answer)
     await _Dispatcher(scp, association).run()
 
@@ -323,8 +325,14 @@ class _Dispatcher:
             if counts["stored"] > stored:
                 recent.note_study(association.calling_title, association.host)
             if counts["not_stored"] > not_stored:
-                why = IMAGE_REFUSALS[association.not_stored_reason]
-                recent.note_refusal(association.calling_title, association.host, why)
+                recent.note_failure(
+                    association.calling_title,
+                    association.host,
+                    "store",
+                    why=IMAGE_REFUSALS[association.not_stored_reason],
+                    detail=association.not_stored_detail,
+                    counts=not (counts["stored"] or not_stored),  # once, and only if all fail
+                )
 
     async def _end_of_operation(self) -> None:
         """Wait until the last operation has ended."""

@@ -51,6 +51,7 @@ from meshpacs.dicom.scp.sub_operations import (
     CORRECTED,
     MIXED,
     OF_OTHERS,
+    DestinationFailed,
     OpenDestination,
     RetrievalFailed,
     SubOperations,
@@ -141,6 +142,8 @@ class _Retrieval(Generic[R]):
             final = replace(final, status=status, comment=comment)
         association.counts["sent"] += tally.completed + tally.warning
         association.counts["not_sent"] += tally.failures
+        if tally.completed or tally.warning:  # also by C-GET, to which a workstation may switch
+            association.recent.note_success(association.calling_title, association.host, "move")
         log_failures(tally, association.calling_title)
         self._operation.finishing = True
         failed = b""
@@ -329,6 +332,21 @@ class _Move(_Retrieval[messages.MoveRequest]):
     """Sends to an entry of the AE registry, or to a destination that another member shares."""
 
     async def _perform(self, selected: RetrieveIdentifier) -> None:
+        """Move the instances, and note for the caller if its destination does not work."""
+        recent = self._association.recent
+        caller = self._association.calling_title, self._association.host
+        try:
+            await self._move(selected)
+        except RetrievalFailed as failure:
+            if failure.status == statuses.MOVE_DESTINATION_UNKNOWN:
+                recent.note_failure(
+                    *caller, "move", why="no_port", detail=self._request.destination
+                )
+            elif isinstance(failure, DestinationFailed):
+                recent.note_failure(*caller, "move", why="not_delivered", detail=failure.comment)
+            raise
+
+    async def _move(self, selected: RetrieveIdentifier) -> None:
         association = self._association
         node_service = association.node_service
         registry = association.ae_registry
@@ -366,7 +384,7 @@ class _Move(_Retrieval[messages.MoveRequest]):
             endpoint = endpoint_of(known, association.called_title, association.credentials())
         except LocalFault as fault:
             comment = destination_comment(fault, known.title, known.host)
-            raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+            raise DestinationFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
         originator = Originator(association.calling_title, request.message_id)
         destination = connect_to(
             endpoint, request.priority, originator, association.node_service.decodable

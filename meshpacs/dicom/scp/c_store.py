@@ -181,6 +181,7 @@ class _IncomingInstance:
             association.counts["stored"] += 1
         else:
             association.counts["not_stored"] += 1
+            association.not_stored_detail = self._reason
             log.warning(
                 "dicom_instance_refused",
                 sop_instance=request.sop_uid,

@@ -100,6 +100,10 @@ class RetrievalFailed(Exception):
         self.offending = offending
 
 
+class DestinationFailed(RetrievalFailed):
+    """This node could not open an association with the destination of a C-MOVE."""
+
+
 def not_found_yet(silent: int) -> RetrievalFailed:
     """The failure for a retrieval that found nothing while some members have not answered."""
     comment = f"NOT FOUND, AND {silent} MEMBERS ARE SILENT"
@@ -446,7 +450,7 @@ def connect_to(
                 await delivery.begin()
             except (Unavailable, PeerFault) as fault:
                 comment = destination_comment(fault, endpoint.called, endpoint.host)
-                raise RetrievalFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+                raise DestinationFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
             yield delivery
 
     return open_destination

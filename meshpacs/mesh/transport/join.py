@@ -12,11 +12,13 @@ from contextlib import suppress
 
 from meshpacs.common.errors import MeshError, PeerFault, Unavailable
 from meshpacs.common.ids import NodeId, short
+from meshpacs.common.members import folded_name
 from meshpacs.common.structs import Frozen, Secret
 from meshpacs.mesh.membership.authentication import HandshakeRefused
 from meshpacs.mesh.membership.grants import Grant, admit, verify_redemption
 from meshpacs.mesh.membership.invite import Invite
 from meshpacs.mesh.membership.keys import Identity, SignedBody, read_chain
+from meshpacs.mesh.membership.node_record import read_record
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.protocol.codec import pack, unpack
 from meshpacs.mesh.protocol.messages import (
@@ -33,6 +35,13 @@ from meshpacs.mesh.transport.link import Link, unexpected_message
 NEWS_MESSAGES = 1_000
 """Maximum `RosterNews` that a joiner reads: 250 MB, more than the largest roster has."""
 
+NAME_TAKEN = "A member already has this name."
+"""The reason in `Sorry` that a joiner recognises."""
+
+
+class NameTaken(Unavailable):
+    """The joiner was not admitted, because a member has its name."""
+
 
 class JoinResult(Frozen):
     """The data that a new member must store."""
@@ -42,7 +51,7 @@ class JoinResult(Frozen):
 
 
 async def request_to_join(
-    link: Link, invite: Invite, identity: Identity, record: bytes
+    link: Link, invite: Invite, identity: Identity, record: bytes, *, needs_free_name: bool = False
 ) -> JoinResult:
     """Request admission; `record` is this node's first node record.
 
@@ -54,7 +63,8 @@ async def request_to_join(
         PeerFault: the answer is invalid.
     """
     statement = identity.chain[0]
-    await link.send(Knock(pack(invite.granted), statement, invite.redeem(statement), record))
+    redemption = invite.redeem(statement)
+    await link.send(Knock(pack(invite.granted), statement, redemption, record, needs_free_name))
     reply = await link.receive()
     _raise_if_refused(reply)
     if not isinstance(reply, Welcome):
@@ -85,6 +95,8 @@ async def request_roster(link: Link, heads: Heads) -> RosterItems:
 
 
 def _raise_if_refused(reply: Message) -> None:
+    if reply == Sorry(NAME_TAKEN):
+        raise NameTaken(NAME_TAKEN)
     if isinstance(reply, Sorry):
         raise Unavailable(
             "The mesh does not admit this node: {reason}", "Ask whoever sent the invite."
@@ -150,6 +162,12 @@ async def _send_roster(link: Link, everything: RosterItems) -> None:
         raise unexpected_message(await link.receive())
 
 
+def is_name_taken(name: str, roster: Roster, own: NodeId) -> bool:
+    """Whether a member other than `own` has this name, ignoring case, width and spaces."""
+    others = (member for node, member in roster.members().items() if node != own)
+    return folded_name(name) in (folded_name(member.name) for member in others)
+
+
 def admit_joiner(
     message: Knock,
     *,
@@ -180,6 +198,10 @@ def admit_joiner(
         raise HandshakeRefused(reason)
     if used and used != (joiner,):
         raise HandshakeRefused("The invite was already used.")
+    if message.needs_free_name:
+        name = read_record(message.record, roster.mesh).record.name
+        if is_name_taken(name, roster, joiner):
+            raise HandshakeRefused(NAME_TAKEN)
     if not used:
         admission = admit(
             identity,

@@ -10,7 +10,7 @@ from meshpacs.common.addresses import is_loopback, is_private, parse_address
 from meshpacs.common.disk import write_secret
 from meshpacs.common.errors import LocalFault, Unavailable
 from meshpacs.common.ids import MeshId, NodeId, short
-from meshpacs.common.members import Role, folded_name
+from meshpacs.common.members import Role
 from meshpacs.common.phrases import joined, phrase
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.mesh.membership.invite import BadInvite, Invite, invite_in, read_invite
@@ -19,7 +19,7 @@ from meshpacs.mesh.membership.node_record import write_record
 from meshpacs.mesh.membership.roster import Roster
 from meshpacs.mesh.roster_store import with_kinds
 from meshpacs.mesh.transport.dialer import dial_invite
-from meshpacs.mesh.transport.join import JoinResult, request_to_join
+from meshpacs.mesh.transport.join import JoinResult, NameTaken, is_name_taken, request_to_join
 from meshpacs.mesh.transport.link import Link
 from meshpacs.mesh.transport.local_network import LocalNetwork
 from meshpacs.node.core.clinic_names import shown_names
@@ -80,8 +80,9 @@ async def join(
 
     `separate` says whether it is a separate practice; by default the invite does. `holders` are
     the typed names of the clinics that may keep its copies. Only a member learns the members'
-    names, so they and the clinic's own name are checked after the admission. With `may_rejoin`, a
-    clinic that brings its former issuer may have the name of a member: that is its former node.
+    names, so they are checked after the admission. The admitting member refuses a name that is
+    taken. With `may_rejoin`, a clinic that brings its former issuer may have the name of a member:
+    that is its former node.
 
     Can be repeated after a failure or a crash: the identity is stored before the invite is used,
     and an invite admits the same identity again.
@@ -102,10 +103,15 @@ async def join(
         identity = stored_or_new_identity(home)
         # Before the admission, so that a file that cannot be written costs no invite.
         config, unwritten = update_prepared(home, with_issuer(home, config, identity.node))
-        joined, through = await _ask_for_admission(invite, identity, config)
+        rejoins = (
+            may_rejoin and config.issuer and not is_default_issuer(config.issuer, identity.node)
+        )
+        joined, through = await _ask_for_admission(
+            invite, identity, config, needs_free_name=not rejoins
+        )
         roster = joined.roster
-        if not (may_rejoin and config.issuer) or is_default_issuer(config.issuer, identity.node):
-            _refuse_taken_name(config.name, roster, identity.node)
+        if not rejoins and is_name_taken(config.name, roster, identity.node):
+            raise _taken_name_error(config.name)  # a member with 0.10.0 admits any name
         config = _with_partners(config, holders, roster, identity.node)
         if holders:
             update_prepared(home, config, shown_names(roster))
@@ -165,14 +171,12 @@ def uses_own_port(home: Home, invite_text: str) -> bool:
     return any(is_loopback(host) and port in own_ports for host, port in invited)
 
 
-def _refuse_taken_name(name: str, roster: Roster, own: NodeId) -> None:
-    others = (member for node, member in roster.members().items() if node != own)
-    if folded_name(name) in (folded_name(member.name) for member in others):
-        raise LocalFault(
-            "The mesh already has a clinic named {name}.",
-            "Choose another name; the same invite still works here. If this clinic joins again, "
-            "have a founder revoke its former node first.",
-        ).format(name=name)
+def _taken_name_error(name: str) -> LocalFault:
+    return LocalFault(
+        "The mesh already has a clinic named {name}.",
+        "Choose another name; the same invite still works here. If this clinic joins again, "
+        "have a founder revoke its former node first.",
+    ).format(name=name)
 
 
 def _with_partners(config: Config, typed: Sequence[str], roster: Roster, own: NodeId) -> Config:
@@ -189,7 +193,7 @@ def _with_partners(config: Config, typed: Sequence[str], roster: Roster, own: No
 
 
 async def _ask_for_admission(
-    invite: Invite, identity: Identity, config: Config
+    invite: Invite, identity: Identity, config: Config, *, needs_free_name: bool
 ) -> tuple[JoinResult, NodeId]:
     # Addresses that are not configured follow with the record that the running node publishes.
     record = write_record(
@@ -203,7 +207,13 @@ async def _ask_for_admission(
     with trio.move_on_after(JOIN_S):
         link = await _dial(invite, identity, config)
         try:
-            return await request_to_join(link, invite, identity, record), link.peer
+            result = await request_to_join(
+                link, invite, identity, record, needs_free_name=needs_free_name
+            )
+        except NameTaken as error:
+            raise _taken_name_error(config.name) from error
+        else:
+            return result, link.peer
         finally:
             with trio.move_on_after(1, shield=True):
                 await link.aclose()

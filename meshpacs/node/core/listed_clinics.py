@@ -21,6 +21,7 @@ from meshpacs.common.phrases import phrase
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Frozen, field
 from meshpacs.mesh.membership.roster import Roster
+from meshpacs.mesh.transport.join import is_name_taken
 from meshpacs.node.core import clinic_names
 from meshpacs.node.core.config import (
     ALL_MEMBERS,
@@ -207,14 +208,25 @@ class ListedClinics:
 
     # ------------------------------------------------------------ typed entries
 
+    def _check_new_name(self, name: str) -> None:
+        """Raise `LocalFault` if this clinic would take the name of another member."""
+        names = clinic_names.chosen_names(self._roster)
+        is_new = self._own not in clinic_names.with_name(name, names)
+        if is_new and is_name_taken(name, self._roster, self._own):
+            raise LocalFault(
+                "The mesh already has a clinic named {name}.", "Choose another name."
+            ).format(name=name)
+
     def with_ids(self, values: Mapping[str, Value]) -> dict[str, Value]:
         """New values of settings, with whole ids in place of the typed names and ids.
 
         An entry that the file has already may stay, even if it matches no member.
 
         Raises:
-            LocalFault: another entry does not match exactly one member.
+            LocalFault: another entry does not match exactly one member, or `name` is taken.
         """
+        if "name" in values:
+            self._check_new_name(str(values["name"]))
         resolved = dict(values)
         for key in filter(FIELDS.__contains__, values):
             written = self._written(key)

@@ -1,6 +1,5 @@
 """`RecentCallers`: the AEs or HL7 senders that have called, and how each was answered."""
 
-from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -19,7 +18,7 @@ SAVE_S = 60.0
 """Seconds between two writes of the callers' file. A crash loses at most that much."""
 
 GIVEN_UP_US = 3 * 24 * 3600 * SECOND
-"""Time without a further attempt after which rejections no longer count; longer than a weekend."""
+"""Time without a further attempt after which failures no longer count; longer than a weekend."""
 
 IMAGE_REFUSALS = {
     NotStoredReason.NO_ROOM: "disk_full",
@@ -28,6 +27,22 @@ IMAGE_REFUSALS = {
     NotStoredReason.UNREADABLE: "image",
 }
 """The value of `RecentCaller.refusal` by the reason why an instance was not stored."""
+
+
+ASSOCIATION = "association"
+"""The key of rejected associations in `RecentCaller.failures`."""
+
+
+class Failure(Frozen):
+    """The attempts of one kind that have failed in a row, with the reason of the last one."""
+
+    why: str
+    """One of the values of `RecentCaller.refusal`."""
+    detail: str
+    """As `RecentCaller.detail`, or the service, the move destination, or the error's text."""
+    attempts: int
+    since_us: Micros
+    last_us: Micros
 
 
 class RecentCaller(Frozen):
@@ -58,12 +73,17 @@ class RecentCaller(Frozen):
     """When it last stored an instance."""
     refusal_us: Micros = 0
     refusal: str = ""
-    """Why it was last refused: as in `rejected`, or `service`, or one of `IMAGE_REFUSALS`."""
-    rejections: int = 0
-    """Associations that were rejected in a row."""
-    rejected_since_us: Micros = 0
-    denials: dict[str, tuple[int, Micros]] = field(default_factory=dict)
-    """By service: how often it has called in vain for that service, and when last."""
+    """Why it was last refused.
+
+    The values are those of `rejected` and `IMAGE_REFUSALS`, `service`, and for a C-MOVE `no_port`
+    and `not_delivered`.
+    """
+    failures: dict[str, Failure] = field(default_factory=dict)
+    """By what it has wanted: `ASSOCIATION`, or a service.
+
+    Only a success of the same kind ends a failure: a modality may get its worklist before each
+    study that it cannot store.
+    """
 
     @property
     def lacks_entry(self) -> bool:
@@ -71,17 +91,23 @@ class RecentCaller(Frozen):
         return self.rejected in ("unlisted", "address")
 
     @property
-    def are_images_refused(self) -> bool:
-        """Whether it has stored nothing since an instance was refused."""
-        return self.refusal in IMAGE_REFUSALS.values() and self.refusal_us >= self.study_us
+    def rejected_since_us(self) -> Micros:
+        """The first of the associations that were rejected in a row; 0 if the last was not."""
+        return self.failures[ASSOCIATION].since_us if ASSOCIATION in self.failures else 0
 
-    def keeps_trying(self, now_us: Micros) -> bool:
-        """Whether its last association was rejected, and not long ago."""
-        return bool(self.rejected) and now_us - self.at_us < GIVEN_UP_US
+    @property
+    def failed_transfer(self) -> Failure | None:
+        """The failure of a C-STORE or C-MOVE that it may use, unless one has succeeded since."""
+        transfers = (self.failures.get(service) for service in ("store", "move"))
+        return next((last for last in transfers if last and last.why != "service"), None)
 
-    def recent_denials(self, now_us: Micros) -> dict[str, tuple[int, Micros]]:
-        """The `denials` of the services that it has not given up."""
-        return {name: last for name, last in self.denials.items() if now_us - last[1] < GIVEN_UP_US}
+    def recent_failures(self, now_us: Micros) -> dict[str, Failure]:
+        """The `failures` of what it has not given up."""
+        return {
+            wanted: failure
+            for wanted, failure in self.failures.items()
+            if now_us - failure.last_us < GIVEN_UP_US
+        }
 
 
 def callers_file(path: Path) -> JsonFile[tuple[RecentCaller, ...]]:
@@ -116,11 +142,13 @@ class RecentCallers:
         services: tuple[str, ...] = (),
         classes: tuple[str, ...] = (),
         listed_as: tuple[str, ...] = (),
+        *,
+        counts: bool = True,
     ) -> None:
-        """Note an association, with the fields of `RecentCaller`."""
+        """Note an association, with the fields of `RecentCaller`. `counts`: see `note_failure`."""
         now_us = wall_us()
         before = self._callers.pop((title, host), None) or RecentCaller(title, host)
-        caller = replace(
+        self._callers[title, host] = replace(
             before,
             at_us=now_us,
             rejected=rejected,
@@ -129,16 +157,12 @@ class RecentCallers:
             unknown_classes=classes,
             listed_as=listed_as,
         )
-        if not (rejected and before.keeps_trying(now_us)):
-            caller = replace(caller, rejections=0, rejected_since_us=now_us if rejected else 0)
         if rejected:
-            count = caller.rejections + 1
-            caller = replace(
-                caller, echo_us=0, refusal_us=now_us, refusal=rejected, rejections=count
-            )
+            self._change(title, host, echo_us=0)
+            self.note_failure(title, host, ASSOCIATION, why=rejected, detail=detail, counts=counts)
         else:
-            caller = replace(caller, served_us=now_us)
-        self._callers[title, host] = caller
+            self.note_success(title, host, ASSOCIATION)
+        caller = self._callers[title, host]
         if not before.at_us or _group(before) != _group(caller):
             self._trim(_group(caller))
 
@@ -152,25 +176,27 @@ class RecentCallers:
         self._change(title, host, echo_us=now_us, served_us=now_us)
 
     def note_study(self, title: str, host: str) -> None:
+        self.note_success(title, host, "store")
         now_us = wall_us()
         self._change(title, host, study_us=now_us, served_us=now_us)
 
-    def note_refusal(self, title: str, host: str, why: str) -> None:
-        """Note a refusal within an association that was accepted."""
-        self._change(title, host, refusal_us=wall_us(), refusal=why)
+    def note_success(self, title: str, host: str, wanted: str) -> None:
+        """Note that a caller got what it `wanted`, which ends that failure."""
+        if caller := self._callers.get((title, host)):
+            failures = {key: last for key, last in caller.failures.items() if key != wanted}
+            self._change(title, host, served_us=wall_us(), failures=failures)
 
-    def note_denial(self, title: str, host: str, services: Iterable[str]) -> None:
-        """Note an association that was accepted, but for none of the services that it wanted.
-
-        Other associations do not end the count: a modality may get its worklist before each study
-        that it cannot store.
-        """
-        now_us = wall_us()
-        denials = self._callers[title, host].recent_denials(now_us)
-        for service in services:
-            count, _ = denials.get(service, (0, 0))
-            denials[service] = count + 1, now_us
-        self._change(title, host, refusal_us=now_us, refusal="service", denials=denials)
+    def note_failure(
+        self, title: str, host: str, wanted: str, *, why: str, detail: str, counts: bool = True
+    ) -> None:
+        """Note that a caller did not get what it `wanted`; as a further attempt if it `counts`."""
+        if caller := self._callers.get((title, host)):
+            now_us = wall_us()
+            failures = caller.recent_failures(now_us)
+            before = failures.get(wanted) or Failure(why, detail, 0, now_us, now_us)
+            attempts = before.attempts + 1 if counts else before.attempts
+            failures[wanted] = Failure(why, detail, attempts, before.since_us, now_us)
+            self._change(title, host, refusal_us=now_us, refusal=why, failures=failures)
 
     def _change(self, title: str, host: str, **fields: Any) -> None:
         if caller := self._callers.get((title, host)):

@@ -11,6 +11,7 @@ from email.message import EmailMessage
 from email.utils import localtime, make_msgid
 from html import escape
 from http.client import HTTPException
+from textwrap import shorten
 from urllib.error import HTTPError, URLError
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -46,6 +47,9 @@ FORMATS: dict[str, WebhookFormat] = {
 
 TEXT_BYTES = {"discord": 2000, "ntfy": 4000, "teams": 8000}
 """Maximum bytes of a text by service. Longer ones are refused, or become attachments."""
+
+SUMMARY_CHARACTERS = 80
+"""Characters of the first problem in the subject of a mail."""
 
 TEST_ALERT = Problem(Health.FINE, "This is a test.", "Do nothing.")
 
@@ -110,7 +114,9 @@ def send_mail(config: Config, new: Sequence[Problem], over: Sequence[Problem]) -
         Unavailable: nobody has got it.
     """
     message = EmailMessage()
-    message["Subject"] = _subject(config, new, over)
+    first = "".join(problem.what for problem in (*new, *over)[:1] if problem != TEST_ALERT)
+    summary = first and f": {shorten(first, SUMMARY_CHARACTERS, placeholder=' ...')}"
+    message["Subject"] = _subject(config, new, over) + summary
     message["From"] = sender = config.notify_from or config.notify_mail[0]
     message["To"] = ", ".join(config.notify_mail)
     message["Date"] = localtime()

@@ -17,6 +17,7 @@ from markupsafe import Markup
 from starlette.datastructures import ImmutableMultiDict
 from starlette.requests import Request
 
+from meshpacs.common.addresses import ip_version
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.phrases import phrase
 from meshpacs.typed.days import read_day
@@ -171,3 +172,12 @@ def choice(kind: Callable[[str], Choice], text: str) -> Choice:
         return kind(text)
     except (ValueError, KeyError) as error:
         raise LocalFault("The form does not offer this choice.", "Choose it again.") from error
+
+
+def check_host_alone(text: str) -> None:
+    """Raise `LocalFault` if the field for a host also has a scheme or a port."""
+    if ":" in text and ip_version(text.strip("[]")) is None:
+        raise LocalFault(
+            "{text!r} is more than a host.",
+            "Enter only its name or IP address. The port has its own field.",
+        ).format(text=text)

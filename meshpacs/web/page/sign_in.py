@@ -76,7 +76,8 @@ class SignIn(Views):
     @get("/sign-in", role=None)
     async def form(self, request: Request) -> Response:
         """Ask for name and password."""
-        return self._form(request, _local_path(request.query_params.get("next", "")))
+        why = texts_of(request)("sign_in.saved") if "saved" in request.query_params else ""
+        return self._form(request, _local_path(request.query_params.get("next", "")), why)
 
     @post("/sign-in", role=None, effect=Effect.ADDS)
     async def sign_in(self, request: Request) -> Response:

@@ -104,7 +104,7 @@ async def test_joining_ends_after_a_while_if_the_member_is_silent(tmp_path, monk
         nord = await mesh.founder()
         invite = await nord.invite()
 
-        async def silent(*_):
+        async def silent(*_, **_options):
             await trio.sleep_forever()
 
         monkeypatch.setattr(joining, "JOIN_S", 0.05)
@@ -119,7 +119,7 @@ async def test_the_link_of_a_silent_joining_node_is_closed(tmp_path, monkeypatch
         nord = await mesh.founder()
         invite = await nord.invite()
 
-        async def silent(link, *_):
+        async def silent(link, *_, **_options):
             await link.receive()
 
         monkeypatch.setattr("meshpacs.node.network.ADMIT_S", 0.05)

@@ -170,7 +170,7 @@ def test_a_mail_server_on_this_host_needs_no_trusted_certificate(mail):
     config, mails = mail
     send_mail(config, NEW, ())
     send_mail(config, (), NEW)
-    subjects = ["meshpacs at Nord: 1 to do", "meshpacs at Nord: 1 resolved"]
+    subjects = [f"meshpacs at Nord: 1 {end}: The disk is full." for end in ("to do", "resolved")]
     assert [each["Subject"] for each in mails] == subjects
     assert mails[0].get_payload() == "The disk is full.\r\nMake room.\r\n"
 

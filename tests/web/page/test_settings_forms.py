@@ -15,6 +15,7 @@ from meshpacs.dicom.protocol.pdu import APPLICATION_CONTEXT
 from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.node.core.config import SETTINGS
 from meshpacs.node.core.config_file import FIELDS, load_config
+from meshpacs.node.core.pending_changes import pending_changes
 from meshpacs.operation.health import notifier
 from meshpacs.typed.weekly_hours import WEEKDAYS
 from meshpacs.web.page.settings import settings_forms
@@ -222,11 +223,12 @@ async def test_a_webhook_is_tested_in_the_chosen_format_which_then_stays(browser
 
 
 async def test_a_new_backup_folder_is_tried_at_once(browser, tmp_path):
-    await save(browser, "backup", {"backup.folder": str(tmp_path / "no" / "disk"), "sun": None})
+    (tmp_path / "used" / "archive").mkdir(parents=True)
+    await save(browser, "backup", {"backup.folder": str(tmp_path / "used"), "sun": None})
     assert len(load_config(browser.home.config).backup_days) == 6
     while b"running" in (state := (await browser.get("/settings/backup/state")).body):
         pass
-    assert b"does not exist" in state
+    assert b"has other files" in state
 
 
 async def test_a_backup_that_could_never_be_made_is_not_saved(browser, tmp_path):
@@ -268,6 +270,7 @@ async def test_a_new_folder_is_encrypted_and_its_key_is_shown_until_it_is_typed(
 async def test_a_refused_caller_is_offered_for_approval(browser):
     class Request:
         application_context, calling, called = APPLICATION_CONTEXT, "<b>CT", "MESHPACS"
+        contexts = ()
 
         class user:
             max_length = 0
@@ -292,12 +295,48 @@ async def test_a_caller_is_not_shown_as_fine_while_its_images_are_refused(browse
     add_ae(browser.home.ae_registry_file, "CT1", "192.0.2.7")
     callers = browser.node.dicom_callers
     callers.note("CT1", "192.0.2.7")
-    callers.note_refusal("CT1", "192.0.2.7", "disk_full")
+    callers.note_failure("CT1", "192.0.2.7", "store", why="disk_full", detail="")
     callers.note("CT1", "192.0.2.7")
     page = (await browser.get("/machines")).body
     assert (page.count(b"image not stored: disk full"), b"Connected." in page) == (2, False)
     callers.note_study("CT1", "192.0.2.7")
     assert b"Connected." in (await browser.get("/machines")).body
+
+
+async def test_a_workstation_gets_its_port_at_its_approval_or_later(browser):
+    file = browser.home.ae_registry_file
+    workstation = {"title": "WS1", "host": "192.0.2.7"}
+    await browser.post("/machines/approve", workstation | {"services": "find move"})
+    assert b"enter its port" in (await browser.get("/machines")).body
+    await browser.post("/machines/change", workstation | {"port": "104", "move": "on"})
+    second = {"title": "WS2", "host": "2001:db8::7", "services": "move", "port": "105"}
+    await browser.post("/machines/approve", second)
+    assert [(ae.port, ae.services) for ae in read_ae_registry(file)] == [
+        (104, ("move",)),
+        (105, ("move",)),
+    ]
+    assert "find AE WS1 at 192.0.2.7" in pending_changes(browser.home.folder)[-2].removed
+
+
+@pytest.mark.parametrize(
+    ("path", "fields", "words"),
+    [
+        ("/machines", {"host": "ws:104", "port": "104", "sends": "on"}, "more than a host"),
+        ("/settings/mail", {"server": "smtp://localhost:25"}, "more than a host"),
+        ("/settings/mail", {"scheme": "smtp", "test": "on"}, "Nothing was saved."),
+        ("/settings/backup", {"backup.folder": "/no/such/disk", "mon": "on"}, "does not exist"),
+    ],
+)
+async def test_a_refused_form_says_why_and_saves_nothing(browser, path, fields, words):
+    before = browser.home.config.read_bytes()
+    assert words in (await browser.post(path, fields)).body.decode()
+    assert browser.home.config.read_bytes() == before
+
+
+async def test_a_user_whose_own_change_ends_the_session_is_told_so(browser):
+    own = {"name": "eva", "role": "administrator", "password": "another long password"}
+    answer = await browser.post("/settings/users/change", own)
+    assert b"so sign in again" in (await browser.get(answer.headers["location"])).body
 
 
 async def test_a_listed_title_at_another_address_is_offered_a_move(browser):

@@ -19,7 +19,7 @@ from meshpacs.cli.typed_options import WORDS
 from meshpacs.node.core.home import Home
 
 if TYPE_CHECKING:
-    from meshpacs.dicom.ae_activity import AeActivity
+    from meshpacs.dicom.ae_activity import AeActivity, RefusedCaller
     from meshpacs.dicom.ae_registry import RemoteAe
     from meshpacs.node.incoming.recent_callers import RecentCaller
 
@@ -43,6 +43,8 @@ REFUSALS = {
     "disk_full": "image not stored: disk full",
     "failed": "image not stored: fault of this node",
     "image": "image not stored: it is invalid",
+    "no_port": "C-MOVE to an AE without a port",
+    "not_delivered": "C-MOVE not delivered",
 }
 """How `list` shows each value of `RecentCaller.refusal`."""
 
@@ -155,20 +157,31 @@ def remove(title: str, host: str | None, home: Home) -> Output:
 
 @home_command(ae, "list")
 def list_(home: Home) -> Output:
-    """Show each AE with its last contact, study and refusal, and those that other clinics share."""
-    from meshpacs.dicom.ae_activity import activity_of
+    """Show each AE with its last contact, study and refusal, and those that other clinics share.
+
+    Recent callers that were refused follow, also those that are not listed.
+    """
+    from meshpacs.dicom.ae_activity import activity_of, refused_callers
     from meshpacs.dicom.ae_registry import read_ae_registry
 
     entries = read_ae_registry(home.ae_registry_file)
     shared = shared_by_others(home)
     callers = _callers(home)
     activities = [activity_of(entry, entries, callers) for entry in entries]
-    yield from _answer(entries, home, shared=shared, activities=activities)
+    refused = list(refused_callers(entries, callers))
+    yield from _answer(entries, home, shared=shared, activities=activities, refused=refused)
     if entries:
         yield ""
         yield _activity_table(entries, activities)
     else:
         yield "No AE is listed here. Add one with `meshpacs dicom ae add TITLE HOST`."
+    if refused:
+        table = Table("Refused caller", "Last call", "Reason")
+        for caller in refused:
+            why = f"{REFUSALS[caller.why].format(host=caller.host)}\n{caller.detail}"
+            table.add_row(f"{caller.title} at {caller.host}", clock(caller.at_us), why.strip())
+        yield ""
+        yield table
 
 
 def _callers(home: Home) -> tuple["RecentCaller", ...]:
@@ -188,6 +201,7 @@ def _answer(
     *,
     shared: list[dict[str, str]] | None = None,
     activities: Sequence["AeActivity"] = (),
+    refused: Sequence["RefusedCaller"] | None = None,
 ) -> Output:
     """`activities` is empty, or has one for each entry."""
     from meshpacs.common.structs import asdict
@@ -196,7 +210,9 @@ def _answer(
     listed = [{key: getattr(entry, key) for key in keys} for entry in entries]
     for row, last in zip(listed, activities, strict=False):
         row.update(asdict(last))
-    document = {"file": str(home.ae_registry_file), "ae": listed}
+    document: dict[str, object] = {"file": str(home.ae_registry_file), "ae": listed}
+    if refused is not None:
+        document["refused_callers"] = [asdict(caller) for caller in refused]
     yield Answer(document if shared is None else {**document, "shared": shared})
     listing = Table("AE title", "Address", "Services and options")
     for entry in entries:

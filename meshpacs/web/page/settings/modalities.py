@@ -1,20 +1,22 @@
 """The view "Modalities": AEs that may call this node, or that it sends to."""
 
+from collections.abc import Iterable
 from functools import partial
 
 import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshpacs.common.addresses import is_loopback, parse_address
+from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import MAX_RECENT_CALLERS
 from meshpacs.dataset.dates import DAY_US
-from meshpacs.dicom.ae_activity import activity_of, silent_entries
+from meshpacs.dicom.ae_activity import activity_of, is_approved, silent_entries
 from meshpacs.dicom.ae_registry import (
     SERVICES,
     RemoteAe,
     add_ae,
+    change_ae,
     move_ae,
     read_ae_registry,
     remove_ae,
@@ -25,8 +27,7 @@ from meshpacs.dicom.tls_key_store import read_credentials
 from meshpacs.features.forwarding.views import UNSENT
 from meshpacs.features.whole_node import WholeNode
 from meshpacs.node.core.own_addresses import advertised
-from meshpacs.node.incoming.recent_callers import RecentCaller
-from meshpacs.web.page.forms import Form, invalid_form, read_form
+from meshpacs.web.page.forms import Form, check_host_alone, choice, invalid_form, read_form
 from meshpacs.web.page.setup.setup import LAST_STEP, Step
 from meshpacs.web.page.view_base import (
     Effect,
@@ -91,6 +92,7 @@ class ModalityViews(Views):
             template,
             status=200,
             aes=aes,
+            all_services=SERVICES,
             activity=partial(activity_of, entries=aes, callers=callers),
             titles=context.config.config.ae_titles,
             addresses=addresses,
@@ -98,7 +100,7 @@ class ModalityViews(Views):
             callers=[
                 (
                     caller,
-                    _is_approved(caller, aes),
+                    is_approved(caller, aes),
                     _entry(aes, caller.title, caller.host),
                     silent_entries(caller.title, caller.rejected_since_us, aes, callers),
                 )
@@ -112,15 +114,30 @@ class ModalityViews(Views):
         """Add a caller that was refused to the AE registry, for its address only."""
         form = await read_form(request)
         title = form.get("title", "")
-        host = form.get("host", "")
-        if not (services := tuple(form.get("services", "").split())):
-            raise LocalFault("No service is chosen.", "Choose the services that the AE may use.")
+        services = _at_least_one(form.get("services", "").split())
         form.check(await self._listed(form))
         file = self._node.context.home.ae_registry_file
-        await trio.to_thread.run_sync(partial(add_ae, file, title, host, services=services))
+        work = partial(add_ae, file, title, _address_in(form), services=services)
+        entry = await trio.to_thread.run_sync(work)
         if "setup" in form:  # its list of callers confirms the approval
             return redirect(request, LAST_STEP)
-        return done(request, "/machines", "modalities.added", title=title)
+        return _approved(request, entry)
+
+    @post("/machines/change", UserRole.ADMINISTRATOR)
+    async def change(self, request: Request) -> Response:
+        """Give a listed AE another port, or other services."""
+        form = await read_form(request)
+        form.check(await self._listed(form))
+        change = partial(
+            change_ae,
+            self._node.context.home.ae_registry_file,
+            form.get("title", ""),
+            form.get("host", ""),
+            port=choice(int, form.get("port") or "0"),
+            services=_at_least_one(service for service in SERVICES if service in form),
+        )
+        await trio.to_thread.run_sync(change)
+        return done(request, "/machines", "settings.saved")
 
     @post("/machines/move", UserRole.ADMINISTRATOR)
     async def move(self, request: Request) -> Response:
@@ -141,30 +158,25 @@ class ModalityViews(Views):
     async def add(self, request: Request) -> Response:
         """Add an AE to the registry."""
         form = await read_form(request)
-        services = tuple(
+        services = _at_least_one(
             service
             for service in SERVICES
             if (service in SENDS and "sends" in form)
             or (service in SEARCHES and "searches" in form)
             or (service == "worklist" and "worklist" in form)
         )
-        if not services:
-            raise LocalFault("No service is chosen.", "Choose the services that the AE may use.")
-        host = form.get("host", "").strip()
-        port = form.get("port", "").strip()
-        bracketed = f"[{host}]" if ":" in host and port and not host.startswith("[") else host
         work = partial(
             add_ae,
             self._node.context.home.ae_registry_file,
             form.get("title", "").strip(),
-            f"{bracketed}:{port}" if port else host,
+            _address_in(form),
             services=services,
             tls="tls" in form,
             shared="shared" in form,
             local_ids=False if "no_local_ids" in form else None,
         )
         entry = await trio.to_thread.run_sync(work)
-        return done(request, "/machines", "modalities.added", title=entry.title)
+        return _approved(request, entry)
 
     @post("/machines/local-ids", UserRole.ADMINISTRATOR)
     async def use_local_ids(self, request: Request) -> Response:
@@ -219,6 +231,27 @@ class ModalityViews(Views):
         return endpoint_of(entry, own, read_credentials(home) if entry.tls else None)
 
 
+def _at_least_one(services: Iterable[str]) -> tuple[str, ...]:
+    if chosen := tuple(services):
+        return chosen
+    raise LocalFault("No service is chosen.", "Choose the services that the AE may use.")
+
+
+def _address_in(form: Form) -> str:
+    """`HOST` or `HOST:PORT`, from the two fields."""
+    host = form.get("host", "").strip()
+    if not (port := form.get("port", "").strip()):
+        return host
+    check_host_alone(host)
+    return write_address(host.strip("[]"), choice(int, port))
+
+
+def _approved(request: Request, entry: RemoteAe) -> Response:
+    lacks_port = "move" in entry.services and not entry.port
+    result = "modalities.added_without_port" if lacks_port else "modalities.added"
+    return done(request, "/machines", result, title=entry.title)
+
+
 def _entry(aes: tuple[RemoteAe, ...], title: str, host: str) -> RemoteAe | None:
     return next((ae for ae in aes if (ae.title, ae.host) == (title, host)), None)
 
@@ -230,13 +263,4 @@ async def count_unapproved(node: WholeNode) -> int:
     if not (unlisted := [caller for caller in recent if caller.lacks_entry]):
         return 0
     aes = await trio.to_thread.run_sync(read_ae_registry, node.context.home.ae_registry_file)
-    return sum(not _is_approved(caller, aes) for caller in unlisted)
-
-
-def _is_approved(caller: RecentCaller, aes: tuple[RemoteAe, ...]) -> bool:
-    """Whether the registry now allows the association or services that a caller was refused."""
-    return (caller.lacks_entry or bool(caller.refused_services)) and any(
-        (ae.title, ae.host) == (caller.title, caller.host)
-        and set(caller.refused_services) <= set(ae.services)
-        for ae in aes
-    )
+    return sum(not is_approved(caller, aes) for caller in unlisted)

@@ -11,7 +11,16 @@ from starlette.responses import Response
 from meshpacs.common.errors import LocalFault
 from meshpacs.web.page.forms import Form, choice, read_form
 from meshpacs.web.page.sign_in import check_repeated
-from meshpacs.web.page.view_base import Effect, PageWriter, Views, caller_of, done, get, post
+from meshpacs.web.page.view_base import (
+    Effect,
+    PageWriter,
+    Views,
+    caller_of,
+    done,
+    get,
+    post,
+    redirect,
+)
 from meshpacs.web.tokens import TokenRole, add_token, read_tokens, remove_token
 from meshpacs.web.users import UserRole, add_user, change_user, known_user, read_users, remove_user
 
@@ -75,7 +84,8 @@ class SettingViews(Views):
         )
         await trio.to_thread.run_sync(change)
         result = "settings.password_set" if password else "settings.user_changed"
-        return done(request, "/settings", result, name=user.name)
+        confirmed = done(request, "/settings", result, name=user.name)
+        return sign_in_again(self._writer, request) or confirmed
 
     @post("/settings/users/remove", UserRole.ADMINISTRATOR)
     async def remove_user(self, request: Request) -> Response:
@@ -111,6 +121,13 @@ def _password_in(form: Form) -> str:
     password = form.get("password", "")
     check_repeated(password, form.get("repeated", password))
     return password
+
+
+def sign_in_again(writer: PageWriter, request: Request) -> Response | None:
+    """Lead to the sign-in, which says why, if a saved change has ended the user's own session."""
+    if writer.callers.find(request.scope) is None:
+        return redirect(request, "/sign-in?next=/settings&saved=1")
+    return None
 
 
 def settings_page(

@@ -16,7 +16,7 @@ from starlette.responses import Response
 from meshpacs.common.addresses import is_loopback, parse_address, write_address
 from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs.common.limits import GIB
-from meshpacs.common.phrases import Phrase, phrase
+from meshpacs.common.phrases import Phrase, joined, phrase
 from meshpacs.dicom.tls_key_store import (
     missing_key_error,
     read_credentials,
@@ -63,8 +63,8 @@ from meshpacs.web.listeners import (
 )
 from meshpacs.web.page.advice import advice_text
 from meshpacs.web.page.form_answers import LastPage
-from meshpacs.web.page.forms import Doubt, read_form
-from meshpacs.web.page.settings.settings import settings_page
+from meshpacs.web.page.forms import Doubt, check_host_alone, read_form
+from meshpacs.web.page.settings.settings import settings_page, sign_in_again
 from meshpacs.web.page.texts import Texts
 from meshpacs.web.page.view_base import (
     HEADERS,
@@ -364,6 +364,8 @@ class BackupForm(Form):
     def validate(self, fields: Fields) -> None:
         if folder := fields.get("backup.folder", "").strip():
             check_is_no_file(Path(folder))
+            if folder != self.node.context.config.config.backup_folder:
+                _check_parent_exists(Path(folder))
             if not any(day in fields for day in WEEKDAYS):
                 raise LocalFault(
                     "No day is ticked, so no backup would be made.",
@@ -388,6 +390,14 @@ class BackupForm(Form):
             "progress": schedule.progress,
             "failure": schedule.failure,
         }
+
+
+def _check_parent_exists(folder: Path) -> None:
+    with suppress(OSError):  # the backup reports it
+        if folder.is_absolute() and not folder.parent.is_dir():
+            raise LocalFault("{folder} does not exist.", "Mount the disk, or create it.").format(
+                folder=folder.parent
+            )
 
 
 class MailForm(Form):
@@ -428,6 +438,9 @@ class MailForm(Form):
             "notify.webhook": "" if "no_webhook" in fields else webhook,
             "notify.all_clinics": "all_clinics" in fields,
         }
+
+    def validate(self, fields: Fields) -> None:
+        check_host_alone(fields.get("server", "").strip())
 
     def facts(self) -> Mapping[str, object]:
         config = self.node.context.config.config
@@ -502,14 +515,16 @@ class SettingsForms(Views):
             raise
         except MeshError as error:
             words = partial(_in_page_words, texts=texts_of(request), file=context.config.file)
-            raise LocalFault(words(error.what), words(error.mend)) from error
+            unsaved = phrase("Nothing was saved.") if "test" in sent else ""
+            raise LocalFault(words(error.what), joined(words(error.mend), unsaved)) from error
         if changes.get("backup.folder"):
             key_page = await self._key_page(request) if await self._lacks_paper() else None
             self._node.backup_schedule.start()  # shows at once whether the folder can be used
             if key_page is not None:
                 return key_page
         result = "settings.tested" if "test" in sent else "settings.saved"
-        return done(request, f"/settings/{form.name}", result)
+        confirmed = done(request, f"/settings/{form.name}", result)
+        return sign_in_again(self._writer, request) or confirmed
 
     async def _check_holders(self, changes: Mapping[str, Value]) -> None:
         """Raise `Doubt` if a change would bring deleted studies back."""
