@@ -80,10 +80,7 @@ class OwnCase(Frozen):
     study_uid: str
     original: str
     diagnosis: str
-    """The diagnosis; empty if its files are gone, as if it is newer than a restored backup.
-
-    Nobody finds it then.
-    """
+    """The diagnosis; empty if its files are gone, as after a restore. Nobody finds it then."""
 
 
 class Publishing:
