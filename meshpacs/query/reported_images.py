@@ -64,6 +64,8 @@ class Reopening(IntEnum):
     QUESTION = 1
     ORDER = 2
     IMAGE = 3
+    VERSION = 4
+    """A doubtful version waits for staff. Other clinics are told `IMAGE`."""
 
 
 def is_capture(sop_class: str) -> bool:

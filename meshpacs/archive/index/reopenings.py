@@ -7,6 +7,9 @@ records it. The next final report removes the study's rows, and so does the mark
 An image's row names its content, and counts only while that is visible. So it ends if the image is
 erased or moved, or if staff go back to the version that the report has covered.
 
+The row of a doubtful version counts while that waits for staff. No viewer shows such a version, so
+no report covers it or removes its row, even if it came before the first report.
+
 A late image reopens a study if its series needs a report (`images_to_read`). But a scanner's
 reformats look like a workstation's, and an ultrasound still like a screen capture. So the receiving
 node also goes by the sender: what the examining AE sends later was acquired. An unread image costs
@@ -137,18 +140,19 @@ def note_replaced(
         return
     end_mark(con, uid)
     if reports:
-        known = "SELECT root FROM reopenings WHERE study_uid = ?"
-        roots = {root for (root,) in con.execute(known, (uid,))}
+        known = "SELECT root FROM reopenings WHERE study_uid = ? AND cause != ?"
+        roots = {root for (root,) in con.execute(known, (uid, Reopening.VERSION))}
         for cause, root in ((_COVERED, old), (Reopening.IMAGE, new)):
             if root not in roots:
                 _add(con, uid, cause, root)
 
 
-def note_waiting(con: sqlite3.Connection, blobs: BlobStore, header: Header, active: Digest) -> None:
-    """Reopen a study in which a doubtful version waits. The active one counts as replaced."""
-    covered = header.study_uid, _COVERED, active
-    con.execute("DELETE FROM reopenings WHERE study_uid = ? AND cause = ? AND root = ?", covered)
-    note_replaced(con, blobs, header, old=active, new=active)
+def note_waiting(con: sqlite3.Connection, blobs: BlobStore, header: Header, root: Digest) -> None:
+    """Keep a study open while the doubtful version `root` of an image waits."""
+    uid = header.study_uid
+    if is_to_read(con, header.sop_uid) or _is_acquired(con, blobs, header, _reports(con, uid)):
+        end_mark(con, uid)
+        _add(con, uid, Reopening.VERSION, root)
 
 
 def note_request(
@@ -176,7 +180,8 @@ def note_document(con: sqlite3.Connection, header: Header) -> None:
     uid = header.study_uid
     is_reopened = con.execute("SELECT 1 FROM reopenings WHERE study_uid = ?", (uid,)).fetchone()
     if is_reopened and any(report.sop_uid == header.sop_uid for report in _reports(con, uid)):
-        con.execute("DELETE FROM reopenings WHERE study_uid = ?", (uid,))
+        delete = "DELETE FROM reopenings WHERE study_uid = ? AND cause != ?"
+        con.execute(delete, (uid, Reopening.VERSION))
 
 
 def reopened_by_questions(con: sqlite3.Connection) -> set[str]:
@@ -200,6 +205,22 @@ def reopening_images(con: sqlite3.Connection, study_uid: str) -> Counter[str]:
         (study_uid, Reopening.IMAGE),
     )
     return Counter(uid for (uid,) in rows)
+
+
+def waiting_versions(con: sqlite3.Connection, study_uid: str) -> Counter[str]:
+    """For each series, by its UID, how many of its images have a doubtful version that waits."""
+    rows = con.execute(
+        "SELECT DISTINCT series_uid, i.sop_uid FROM reopenings CROSS JOIN contents USING (root)"
+        " CROSS JOIN real_conflicts USING (content) CROSS JOIN instances i USING (sop_uid)"
+        " CROSS JOIN series USING (series) WHERE study_uid = ? AND cause = ?",
+        (study_uid, Reopening.VERSION),
+    )
+    return Counter(uid for uid, _ in rows)
+
+
+def reopening_series(con: sqlite3.Connection, study_uid: str) -> set[str]:
+    """The UIDs of the series with `reopening_images` or `waiting_versions`."""
+    return {*reopening_images(con, study_uid), *waiting_versions(con, study_uid)}
 
 
 def reopening_uids(con: sqlite3.Connection, study_uid: str) -> set[str]:

@@ -123,9 +123,12 @@ def _covers(condition: str) -> str:
 _IS_WHOLE = f"CASE WHEN {_covers(_IS_IMAGE_SERIES)} THEN 1 ELSE {_covers(IS_TO_READ)} END"
 
 _REOPENING = (
-    "(SELECT max(cause) FROM reopenings o WHERE o.study_uid = t.study_uid AND cause"  # noqa: S608
-    f" AND (cause != {Reopening.IMAGE:d} OR EXISTS (SELECT 1 FROM contents c"
-    " CROSS JOIN instances USING (content) WHERE c.root = o.root)))"
+    f"(SELECT min(max(cause), {Reopening.IMAGE:d}) FROM reopenings o"  # noqa: S608
+    f" WHERE o.study_uid = t.study_uid AND CASE cause WHEN {Reopening.IMAGE:d} THEN EXISTS"
+    "  (SELECT 1 FROM contents c CROSS JOIN instances USING (content) WHERE c.root = o.root)"
+    f" WHEN {Reopening.VERSION:d} THEN EXISTS"
+    "  (SELECT 1 FROM contents c CROSS JOIN real_conflicts USING (content) WHERE c.root = o.root)"
+    " ELSE cause END)"
 )
 
 _IS_COVERED = (

@@ -100,7 +100,7 @@ def activate_new_pixels(storage: Storage) -> bool:
             tx.con.execute("DELETE FROM new_versions WHERE conflict = ?", (conflict.number,))
         for conflict in reopening:
             if header := headers.get(conflict.visible.number):  # else it was removed meanwhile
-                note_waiting(tx.con, storage.blobs, header, conflict.visible.content.root)
+                note_waiting(tx.con, storage.blobs, header, conflict.aside.content.root)
         for conflict in newer:
             if replace_pixels(storage, tx, conflict, headers):
                 row = conflict.number, conflict.came_from

@@ -373,7 +373,7 @@ class OpenStudy:
 
     def has_reopening_images(self) -> bool:
         """Whether this archive has recorded that some of `entries` came after the report."""
-        series = self._executor.archive.reopening_images(self.uid)
+        series = self._executor.archive.reopening_series(self.uid)
         return bool(series) and any(entry.series_uid in series for entry in self.entries())
 
     def is_replaced(self, image: tuple[str, Digest], *, origin: NodeId, since: str) -> bool:

@@ -108,4 +108,5 @@ def test_only_the_same_exposure_in_full_quality_replaces_an_image(tmp_path, firs
         sent = send(archive, **second)
         assert archive.instance("1.2.3").entry == (sent if outcome == REPLACES else active)
         assert bool(archive.versions.studies_in_conflict()) == (outcome != SILENT)
-        assert bool(archive.reopening_images(STUDY)) == (outcome in (REPLACES, REOPENS))
+        assert bool(archive.reopening_images(STUDY)) == (outcome == REPLACES)
+        assert bool(archive.waiting_versions(STUDY)) == (outcome == REOPENS)

@@ -120,6 +120,33 @@ async def test_new_pixels_reopen_the_study_until_staff_go_back_to_the_reported_o
     assert await nord.service.corrections.undecided() == []
 
 
+@pytest.mark.parametrize("is_reported", [True, False])
+@pytest.mark.parametrize(("use", "then"), [("first", "reported"), ("newer", "incomplete")])
+async def test_no_report_covers_an_exposure_that_waits(nord, tmp_path, is_reported, use, then):
+    sued = await nord.hl7.mesh.member("Sued", nord)
+    people = [await browser(e.service, tmp_path / f"web of {e.name}") for e in (nord, sued)]
+    await store(nord, "CT1", image(1, 3, AcquisitionTime="080000"))
+    if is_reported:
+        await sign(nord)
+    await sued.fetch("1.1")
+    await store(nord, "CT1", image(1, 3, AcquisitionTime="081500", pixels=b"\0\0"))
+    await nord.service.corrections.publish()
+
+    async def waiting():
+        answers = [await person.get("/images/1.1/count") for person in people]
+        return {json.loads(answer.body)["waiting"] for answer in answers}
+
+    assert await waiting() == {1}
+    for person in people:
+        assert b'"late"' not in (await person.get("/images/1.1/contents")).body
+    await sign(nord, "No change")
+    assert await state(nord) == await state(sued) == "incomplete"
+    assert (await nord.service.reports.whole("1.1")).has_late_images
+    await people[0].post("/conflicts", {"study": "1.1", "use": use})
+    assert (await state(nord), await waiting()) == (then, {0})
+    assert (await nord.service.reports.whole("1.1")).has_late_images == (use == "newer")
+
+
 async def test_pixels_that_are_replaced_in_an_open_viewer_are_not_signed_unseen(nord, tmp_path):
     person = await browser(nord.service, tmp_path / "web")
 

@@ -29,7 +29,8 @@ def found(*matches):
 @pytest.fixture
 async def browser(tmp_path):
     node = FakeNodeService()
-    node.context = Mock(executor=Mock(read=AsyncMock(return_value=({}, Counter()))))
+    read = AsyncMock(side_effect=lambda _work, *study: Counter() if study else ({}, Counter()))
+    node.context = Mock(executor=Mock(read=read))
     browser = Browser(node, tmp_path)
     await browser.sign_in()
     return browser

@@ -175,6 +175,7 @@ class Images(Views):
             "withdrawn": self._node.erasures.is_erased(study) or bool(limits and limits.blocked_by),
             "revision": revision,
             "awaited": await awaited(self._node, study),
+            "waiting": sum(match.waiting_versions for match in found.matches),
         }
         return JSONResponse(document, headers=HEADERS)
 
@@ -316,6 +317,8 @@ class Images(Views):
     async def _absence(self, study: str, result: QueryResult) -> Json:
         """Those reasons for which instances of a study may be missing that apply."""
         announced = await awaited(self._node, study)
+        context = self._node.context
+        waiting = await context.executor.read(context.archive.waiting_versions, study)
         report = result.report
         erasures = self._node.erasures
         is_withdrawn = not result.matches and erasures.is_erased(study)
@@ -330,6 +333,7 @@ class Images(Views):
             "restricted": is_withdrawn and erasures.is_restricted(study),
             "blocked_by": clinic_names(self._node, blocking),
             "awaited": announced,
+            "waiting": waiting.total() if result.matches else 0,
         }
         return {name: value for name, value in reasons.items() if value}
 

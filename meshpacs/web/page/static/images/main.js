@@ -75,6 +75,7 @@ async function update(study, now, known) {
   if (now.count) {
     const isReplaced = now.versions !== (known.versions ?? now.versions) || (now.differing && !known.differing);
     const hasChanged = now.count !== known.count || now.patient !== known.patient || isReplaced;
+    if (now.waiting !== study.waiting) view.dispatchEvent(new Event("series-changed")); // the report's warning follows
     if (hasChanged) await loadAgain(study, now.withdrawn);
     return hasChanged;
   }
@@ -99,14 +100,27 @@ function showMissing(study, { missing, lost, limited, erased, restricted, blocke
 }
 
 /** Say which images of the opened study a report would not cover, or does not. */
-function showUnread(study, { awaited = 0 } = study) {
-  study.awaited = awaited;
+function showUnread(study, { awaited = 0, waiting = study.waiting } = study) {
+  Object.assign(study, { awaited, waiting });
   if (study !== viewer.studies[0]) return;
+  showWaiting(study);
   const late = sum(Object.values(study.contents?.late ?? {}));
   const counts = study.contents ? { late, arrived: late ? 0 : sum(study.arrived.values()), awaited } : {};
   const text = Object.entries(counts).flatMap(([name, n]) => (n ? [texts[name].replace("{n}", n)] : [])).join(" ");
   const notice = view.querySelector("[data-part=unread]");
   if (notice && notice.textContent !== text) Object.assign(notice, { hidden: !text, textContent: text });
+}
+
+/** Say that other versions wait for staff. Only their owner's "To do" has them. */
+function showWaiting({ contents, waiting, owners }) {
+  const notice = view.querySelector("[data-part=waiting]");
+  if (!notice) return;
+  const [words, link] = notice.children;
+  const elsewhere = owners && !owners.is_ours ? ` ${texts.waiting_at.replace("{clinics}", () => owners.names.join(", "))}` : "";
+  const text = texts.waiting.replace("{n}", waiting) + elsewhere;
+  if (words.textContent !== text) words.textContent = text;
+  notice.hidden = !contents || !waiting;
+  if (link) link.hidden = !owners?.is_ours;
 }
 
 /** Load a study, and keep it up to date. The page's head has begun the request for those that it names. */

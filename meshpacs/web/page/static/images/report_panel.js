@@ -284,7 +284,7 @@ export class ReportPanel {
       return this.#say(this.#texts.unseen);
     }
     const values = { name: signer, patient: patientsIn(contents), signers };
-    const counts = [[this.#texts.covers_new, sum(study.arrived.values())], [this.#viewer.texts.awaited, awaited]];
+    const counts = [[this.#texts.covers_new, sum(study.arrived.values())], [this.#viewer.texts.awaited, awaited], [this.#viewer.texts.waiting, study.waiting]];
     const warnings = counts.flatMap(([text, n]) => (n ? [text.replace("{n}", n)] : []));
     if (this.#isFollowed) warnings.unshift(this.#texts.draft_changed);
     const question = this.#texts[isAddendum ? "addendum_sure" : "sign_sure"].replace(/\{(\w+)\}/g, (_, key) => values[key]);

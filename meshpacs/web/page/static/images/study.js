@@ -31,6 +31,8 @@ export class Study {
   problem = "";
   /** How many images a modality has announced, and not sent. */
   awaited = 0;
+  /** How many images have a doubtful version that waits for staff, and is not shown. */
+  waiting = 0;
   #known = null; // for each series, its images when the user began to read, or signed
   #hasBegun = false; // whether `#known` is that of a draft or a signing
   #old = new Set(); // the SOP Instance UIDs of the series, from when they had no new images
