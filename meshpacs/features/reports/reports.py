@@ -128,8 +128,8 @@ class Reports(Component):
     async def whole(self, study_uid: str) -> IncludedReports:
         """Like `of_study`, with key images and warnings: for whatever shows a report to a user.
 
-        Late and replaced images are known only if this archive has them. No image is called late
-        while the archive lacks a report, which may cover it.
+        Late and replaced images are known if this archive has them, or their owner answers. No
+        image is called late while the archive lacks a report, which may cover it.
         """
         found = await self.of_study(study_uid)
         reports = found.reports
@@ -145,7 +145,7 @@ class Reports(Component):
                 images = by_uid(metadata.documents())
         entries = await read(self._archived.entries, study_uid) if reports else {}
         instances = [(entry.series_uid, entry.modality) for entry in entries.values()]
-        is_late = here.has_late_images
+        is_late = here.has_late_images or (found.is_reopened and bool(reports))
         if not is_late and late_images(instances, (report.coverage for report in reports)):
             is_late = await self.is_reopened_elsewhere(study_uid)
         return IncludedReports(
@@ -229,6 +229,7 @@ class Reports(Component):
             reports=reports + submitted,
             unheard=tuple(sorted({*absent, *map(self._context.name_of, failing)})),
             has_no_images=bool(modalities) and modalities <= NO_IMAGES,
+            is_reopened=any(match.has_late_images for match in found.matches),
         )
 
     async def _in_series(

@@ -106,6 +106,8 @@ class StudyReports(Frozen, kw_only=True):
     """Names of the clinics that have not answered, and may have later ones."""
     has_no_images: bool = False
     """The clinics that answer have only the study's reports, letters and measurements."""
+    is_reopened: bool = False
+    """An owner that answers has recorded an image or a version that no report covers."""
 
 
 class DraftView(Frozen):

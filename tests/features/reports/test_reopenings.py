@@ -141,10 +141,12 @@ async def test_no_report_covers_an_exposure_that_waits(nord, tmp_path, is_report
         assert b'"late"' not in (await person.get("/images/1.1/contents")).body
     await sign(nord, "No change")
     assert await state(nord) == await state(sued) == "incomplete"
-    assert (await nord.service.reports.whole("1.1")).has_late_images
+    for node in (nord, sued):
+        assert (await node.service.reports.whole("1.1")).has_late_images
     await people[0].post("/conflicts", {"study": "1.1", "use": use})
     assert (await state(nord), await waiting()) == (then, {0})
-    assert (await nord.service.reports.whole("1.1")).has_late_images == (use == "newer")
+    for node in (nord, sued):
+        assert (await node.service.reports.whole("1.1")).has_late_images == (use == "newer")
 
 
 async def test_pixels_that_are_replaced_in_an_open_viewer_are_not_signed_unseen(nord, tmp_path):
