@@ -224,6 +224,13 @@ def test_typing_stays_in_the_report_until_escape(clinics, doctor, tmp_path):
     page.keyboard.press("h")
     expect(page.locator(".picture")).to_contain_text("Flipped")
     expect(page.locator("#report-text")).to_have_value("In the left lung")
+    page.locator("#report-text").press("End")
+    page.context.clear_cookies()
+    page.evaluate("void fetch(location.href)")
+    page.get_by_label("Password").press_sequentially(PASSWORD + "\n")
+    expect(page.locator("dialog.lock")).to_have_count(0)
+    page.keyboard.type(" only")
+    expect(page.locator("#report-text")).to_have_value("In the left lung only")
 
 
 def test_a_key_image_keeps_its_look_wherever_its_report_is_shown(clinics, doctor, tmp_path):

@@ -53,6 +53,10 @@ function unlock() {
   dialog.remove();
   dialog.replaceChildren();
   looks.remove();
+  // The dialog returns the focus, but leaves the caret outside the field, where typing is lost.
+  const focused = document.activeElement;
+  focused?.blur();
+  focused?.focus({ preventScroll: true });
   resume();
 }
 
