@@ -366,7 +366,7 @@ class Images(Views):
             places = self._place_patients(texts, matches, people)
             series.append(_series(texts, stack, places) | self._location(matches))
         record = stacks[0].entries[0].record
-        main = main_stack(stacks)
+        main = main_stack(stacks, late)
         return {
             "title": text(record, "StudyDescription"),
             "day": texts.day_time(text(record, "StudyDate"), text(record, "StudyTime")),

@@ -2,7 +2,7 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from enum import StrEnum
 from functools import lru_cache
 from itertools import pairwise
@@ -101,11 +101,11 @@ def arrange(records: Iterable[Record]) -> tuple[Stack, ...]:
     return tuple(sorted(stacks, key=_reading_order))
 
 
-def main_stack(stacks: Sequence[Stack]) -> int:
+def main_stack(stacks: Sequence[Stack], late: Collection[str] = ()) -> int:
     """The index of the stack that is shown first: the first one that is not a scout.
 
     For a CT it is the longest original stack, because bolus tracking and dose reports can come
-    before it.
+    before it. The series with `late` images, which no report covers, come before all others.
     """
 
     def rank(index: int) -> tuple[object, ...]:
@@ -116,7 +116,7 @@ def main_stack(stacks: Sequence[Stack]) -> int:
         frames = sum(entry.frames for entry in stack.entries)
         is_scan = text(record, "Modality") == "CT" and frames > 1
         scan = ("DERIVED" not in image_type, frames) if is_scan else ()
-        return stack.kind is Kind.IMAGE, not is_scout, scan
+        return stack.uid in late, stack.kind is Kind.IMAGE, not is_scout, scan
 
     return max(range(len(stacks)), key=rank, default=0)
 

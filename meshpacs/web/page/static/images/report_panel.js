@@ -11,6 +11,7 @@ import { Typing } from "./typing.js";
 
 const SAVE_MS = 500;
 const RETRY_MS = 3000;
+const SIGNED_AND_NEXT = "signed-and-next";
 const KEEPALIVE_CHARACTERS = 20_000; // a request of up to 64 KiB outlives its tab
 
 const part = (name) => document.getElementById(`report-${name}`);
@@ -130,7 +131,11 @@ export class ReportPanel {
     part("editor").hidden = !state.signer && this.#isSaved;
     part("no-right").hidden = Boolean(state.signer);
     part("label").textContent = state.is_reported ? this.#texts.addendum : this.#texts.report;
-    if (this.#isOpening && !state.is_reported) part("text").focus();
+    if (this.#isOpening) {
+      const isNext = sessionStorage.getItem(SIGNED_AND_NEXT); // the study waits for a text, whatever has reopened it
+      sessionStorage.removeItem(SIGNED_AND_NEXT);
+      if (isNext || !state.is_reported || this.#viewer.studies[0].contents?.late) part("text").focus();
+    }
     this.#isOpening = false;
     const others = state.drafts.filter(({ id }) => id !== this.#draft.id);
     if (part("others").dataset.shown === JSON.stringify(others)) return;
@@ -299,7 +304,11 @@ export class ReportPanel {
         this.#say("");
         this.#typing.end();
         study.readSince();
-        if (next) return await this.#measurementList.then((list) => list.save()).then(() => location.assign(next));
+        if (next) {
+          await (await this.#measurementList).save();
+          sessionStorage.setItem(SIGNED_AND_NEXT, "1");
+          return location.assign(next);
+        }
       } catch (error) {
         this.#say(error);
       }
