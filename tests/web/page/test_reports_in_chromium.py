@@ -125,6 +125,21 @@ def test_a_panel_follows_its_draft_and_a_stale_one_cannot_sign(clinics, open_pag
     expect(second.locator("#report-text")).to_have_value("")
 
 
+def test_words_typed_into_a_draft_that_was_signed_elsewhere_are_kept(clinics, open_page, study):
+    first, second = (open_page(clinics[0], study, role="staff") for _ in range(2))
+    first.on("dialog", lambda dialog: dialog.accept())
+    first.locator("#report-toggle").click()
+    write(first, "Normal.")
+    second.locator("#report-toggle").click()
+    expect(second.locator("#report-text")).to_have_value("Normal.")
+    second.route("**/reports", lambda _: None)
+    first.locator("#report-sign").click()
+    expect(first.locator(".signed-report")).to_contain_text("Normal.")
+    for text in ("Normal. But", "Normal. But old."):
+        write(second, text)
+        expect(second.locator("#report-problem")).to_contain_text("signed or discarded elsewhere")
+
+
 def test_a_doctor_is_asked_before_her_text_becomes_an_addendum(clinics, open_page, study):
     page, asked = open_page(clinics[0], study, role="staff"), []
     page.on("dialog", lambda dialog: (asked.append(dialog.message), dialog.dismiss()))

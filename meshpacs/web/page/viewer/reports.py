@@ -88,9 +88,13 @@ class ReportViews(Views):
 
     @post("/images/{study}/reports/draft", UserRole.STAFF)
     async def save(self, request: Request) -> Response:
+        """Store a draft. By `is_new`, an editor notices that it was signed or discarded."""
         draft, _ = await self._read(request)
+        earlier = await self._node.reports.store.drafts(draft.study_uid)
         saved = await self._node.reports.save_draft(draft)
-        return JSONResponse({"id": saved.id, "revision": saved.revision}, headers=HEADERS)
+        is_new = all(stored.id != draft.id for stored in earlier)
+        document = {"id": saved.id, "revision": saved.revision, "is_new": is_new}
+        return JSONResponse(document, headers=HEADERS)
 
     @post("/images/{study}/reports/sign", UserRole.STAFF)
     async def sign(self, request: Request) -> Response:

@@ -21,6 +21,7 @@ const notice = (textContent) => element("p", { className: "notice", textContent 
 const EMPTY = { text: "", key_images: [], key_views: [], seen_patient: "" };
 const newDraft = () => ({ id: token(), revision: 0, ...EMPTY });
 const contentOf = ({ text, key_images, key_views }) => JSON.stringify([text, key_images, key_views]);
+const hasContent = ({ text, key_images: images }) => Boolean(text.trim() || images.length);
 
 export class ReportPanel {
   #viewer;
@@ -32,6 +33,8 @@ export class ReportPanel {
   #editor = token();
   #draft = newDraft();
   #saved = contentOf(this.#draft);
+  #isStored = false; // whether the node had the draft when this panel last knew
+  #wasGone = false; // whether the user has written on in a draft that was signed or discarded elsewhere
   #state = null; // the node's last answer
   #turn = Promise.resolve();
   #timer = null;
@@ -159,21 +162,21 @@ export class ReportPanel {
   /** Take over what another tab has done to the draft. Unsaved words stay, and become a second draft. */
   #follow(drafts) {
     if (!this.#isSaved || this.#isSigning) return;
-    const { id, revision, text, key_images: images } = this.#draft;
+    const { id, revision } = this.#draft;
     const stored = drafts.find((draft) => draft.id === id);
     if (stored && stored.revision !== revision && stored.editor !== this.#editor) {
       this.#edit(stored);
       this.#isFollowed = true;
       this.#say(this.#texts.draft_changed);
-    } else if (!stored && (text.trim() || images.length)) {
+    } else if (!stored && hasContent(this.#draft)) {
       this.#edit(newDraft());
       this.#say(this.#texts.draft_gone);
     }
   }
 
   #edit(draft) {
-    this.#isFollowed = false;
-    [this.#draft, this.#saved] = [draft, contentOf(draft)];
+    this.#isFollowed = this.#wasGone = false;
+    [this.#draft, this.#saved, this.#isStored] = [draft, contentOf(draft), hasContent(draft)];
     if (Object.keys(draft.seen_images ?? {}).length) this.#viewer.studies[0].readSince(draft.seen_images);
     this.#showDraft();
   }
@@ -243,15 +246,17 @@ export class ReportPanel {
     return this.#inTurn(async () => {
       if (this.#isSaved) return;
       const { id } = this.#draft;
-      const content = contentOf(this.#draft);
+      const [content, isKept] = [contentOf(this.#draft), hasContent(this.#draft)];
       try {
         const [study] = this.#viewer.studies;
         if (study.contents) this.#draft.seen_images = study.seen;
         this.#draft.seen_patient ||= patientOf(study.contents);
-        Object.assign(this.#draft, await this.#post("/draft"));
-        this.#saved = content;
-        this.#say("");
-        if (this.#draft.id !== id) this.#refresh(); // another tab has changed it, and both are kept
+        const { is_new: isNew, ...stored } = await this.#post("/draft");
+        const isGone = isNew && this.#isStored;
+        Object.assign(this.#draft, stored);
+        [this.#saved, this.#isStored, this.#wasGone] = [content, isKept, isKept && (isGone || this.#wasGone)];
+        this.#say(this.#wasGone ? this.#texts.draft_gone_kept : "");
+        if (isGone || this.#draft.id !== id) this.#refresh(); // if another tab has changed it, both are kept
       } catch (error) {
         this.#saved = null; // only the response may have been lost
         this.#say(error);
