@@ -41,7 +41,7 @@ export class ReportPanel {
   #loads = 0;
   #isOpening = false; // until the first answer after it was opened
   #isSigning = false; // from the user's yes to the node's answer, the text must not change
-  #isFollowed = false; // whether the text is from another tab, and the user has not touched it since
+  #isFollowed = false; // whether the text is from another tab, and the user has neither touched it nor been asked since
 
   constructor(viewer, reloadStudy, measurementList) {
     [this.#viewer, this.#reloadStudy, this.#measurementList] = [viewer, reloadStudy, measurementList];
@@ -297,6 +297,7 @@ export class ReportPanel {
     const counts = [[this.#texts.covers_new, sum(study.arrived.values())], [this.#viewer.texts.awaited, awaited], [this.#viewer.texts.waiting, study.waiting]];
     const warnings = counts.flatMap(([text, n]) => (n ? [text.replace("{n}", n)] : []));
     if (this.#isFollowed) warnings.unshift(this.#texts.draft_changed);
+    this.#isFollowed = false;
     const question = this.#texts[isAddendum ? "addendum_sure" : "sign_sure"].replace(/\{(\w+)\}/g, (_, key) => values[key]);
     if (!confirm([...warnings, question].join("\n\n"))) return;
     const shown = { seen, seen_drafts: drafts.filter(({ id }) => id !== this.#draft.id).map(({ revision }) => revision) };
