@@ -103,6 +103,7 @@ class VersionPair(Frozen):
     active: InstanceEntry
     inactive: InstanceEntry
     is_first_active: bool
+    is_undecided: bool
 
 
 class InstanceReference(Frozen, order=True):

@@ -19,6 +19,7 @@ from meshpacs.archive.index.stored_corrections import corrected_header, unpack_c
 from meshpacs.archive.index.writer import entry_of
 from meshpacs.archive.versions.comparison import (
     REAL,
+    UNDECIDED,
     Conflict,
     differing_elements,
     read_conflicts,
@@ -164,6 +165,8 @@ def _open_to_choice(con: sqlite3.Connection, study_uid: str) -> tuple[list[Confl
 def version_pairs(con: sqlite3.Connection, study_uid: str) -> list[VersionPair]:
     """The versions between which `use_versions` chooses."""
     pairs = []
+    undecided = read_conflicts(con, f"study_uid = ? AND {UNDECIDED}", study_uid)
+    numbers = {conflict.number for conflict in undecided}
     for conflict in _open_to_choice(con, study_uid)[0]:
         series, image, other = con.execute(
             "SELECT s.record, i.record, c.record FROM conflicts c JOIN instances i USING (sop_uid)"
@@ -174,7 +177,15 @@ def version_pairs(con: sqlite3.Connection, study_uid: str) -> list[VersionPair]:
         inactive = entry_of(header_of(unpack(other)), conflict.aside.content)
         record = {**unpack(series), **unpack(image)}
         names = {keyword: stripped_text(record, tag_of(keyword)) for keyword in _NAMES}
-        pairs.append(VersionPair(names, active, inactive, is_first_active=not conflict.is_earlier))
+        pairs.append(
+            VersionPair(
+                names,
+                active,
+                inactive,
+                is_first_active=not conflict.is_earlier,
+                is_undecided=conflict.number in numbers,
+            )
+        )
     return pairs
 
 

@@ -149,6 +149,15 @@ async def test_no_report_covers_an_exposure_that_waits(nord, tmp_path, is_report
         assert (await node.service.reports.whole("1.1")).has_late_images == (use == "newer")
 
 
+async def test_the_differences_of_an_exposure_stand_with_its_image(nord, tmp_path):
+    for time, pixels in (("0800", b"\1\1"), ("0815", b"\0\0")):
+        files = [image(1, n, AcquisitionTime=f"{time}0{n}", pixels=pixels) for n in (3, 4)]
+        await store(nord, "CT1", *files)
+    await nord.service.corrections.publish()
+    page = (await (await browser(nord.service, tmp_path / "web")).get("/conflicts")).body
+    assert [b"081503" in part for part in page.split(b"<h3>")[1:]] == [True, False]
+
+
 async def test_pixels_that_are_replaced_in_an_open_viewer_are_not_signed_unseen(nord, tmp_path):
     person = await browser(nord.service, tmp_path / "web")
 
