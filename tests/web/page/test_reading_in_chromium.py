@@ -91,8 +91,14 @@ def test_five_studies_are_read_without_the_list_while_things_happen(clinics, doc
 
     write(studies[3], "fourth")
     page.keyboard.press("Escape")
+    checks = []  # their answers would lock the view before the measurement is drawn
+    page.route("**/session", lambda route, _request: checks.append(route))
     page.context.clear_cookies()
     measure(page)
+    page.locator(".measured").get_by_text("mm").wait_for()
+    while checks:
+        checks.pop().continue_()
+    page.unroute("**/session")
     page.get_by_label("Password").press_sequentially(PASSWORD + "\n")
     page.get_by_text("Draft saved").wait_for()
     sign()
