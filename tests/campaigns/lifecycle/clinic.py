@@ -82,6 +82,8 @@ class Clinic:
     node: NodeId = field(init=False)
     service: WholeNode | None = None
     bucket: ClinicBucket | None = None
+    states_its_stop: bool = False
+    """Whether it stops as the daemon does, so that copies can cover its absence."""
     _app: ASGIApp | None = None
     _stopped: trio.Event = field(default_factory=trio.Event)
 
@@ -137,6 +139,8 @@ class Clinic:
                 home.write_running({"http": "127.0.0.1:1"})
                 task_status.started()
                 await service.stopping.wait()
+                if self.states_its_stop:
+                    await service.clean_stop.run()
         self._stopped.set()
 
     async def stop(self) -> None:

@@ -217,7 +217,7 @@ async def lose_host(world: World, member: Clinic) -> None:
 async def take_snapshot(world: World, member: Clinic) -> None:
     needs(member.bucket is None)
     async with stopped(world, member):
-        _copy_home(member.home.folder, member.folder / "snapshot")
+        copy_home(member.home.folder, member.folder / "snapshot")
         world.model.back_up(member, "snapshot")
 
 
@@ -226,13 +226,13 @@ async def go_back(world: World, member: Clinic) -> None:
     """A host is set back to its snapshot. Nothing in the home says so."""
     needs(world.model.has_backup(member, "snapshot"))
     async with stopped(world, member):
-        _copy_home(member.folder / "snapshot", member.home.folder)
+        copy_home(member.folder / "snapshot", member.home.folder)
         world.seen[member].forgotten.clear()  # the node cannot know that it is out of date
         world.model.restore(member, world.elsewhere(member), "snapshot")
         world.before[member].known &= world.model.known(member)
 
 
-def _copy_home(source: Path, target: Path) -> None:
+def copy_home(source: Path, target: Path) -> None:
     def unneeded(folder: str, names: list[str]) -> list[str]:
         empty = (e for e in names if len(e) == 2 and not any(Path(folder, e).iterdir()))
         return ["reserve", *empty]

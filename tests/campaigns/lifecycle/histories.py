@@ -1,7 +1,6 @@
 """The campaign `lifecycle`: runs random histories, and shrinks those that break a rule."""
 
 import argparse
-import logging
 import math
 import shutil
 import traceback
@@ -14,7 +13,6 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-import structlog
 import trio
 
 from meshpacs.common.ids import DAY_S
@@ -30,7 +28,9 @@ from tests.campaigns.lifecycle import (  # noqa: F401 - steps
 from tests.campaigns.lifecycle.additions.rules import check_additions
 from tests.campaigns.lifecycle.additions.steps import addition_steps
 from tests.campaigns.lifecycle.forwarding import check_forwarding, following_receipts
-from tests.campaigns.lifecycle.hosts import Simulation
+from tests.campaigns.lifecycle.hosts import Simulation, logged_errors
+from tests.campaigns.lifecycle.neutral.comparison import run_comparisons
+from tests.campaigns.lifecycle.neutral.events import EVENTS
 from tests.campaigns.lifecycle.pairs.rules import check_effects
 from tests.campaigns.lifecycle.pairs.steps import pair_steps
 from tests.campaigns.lifecycle.pairs.world import PairsWorld
@@ -291,7 +291,7 @@ class Runner:
                 await world.stop()
 
         try:
-            with _logged_errors() as errors:
+            with logged_errors() as errors:
                 simulation.run(main)
         except Exception as error:  # noqa: BLE001 - a history reports it
             errors.append("".join(traceback.format_exception(_first(error), limit=-3)))
@@ -327,7 +327,7 @@ class Runner:
                 await self._subject.founding(folder, simulation, nursery, self._say).found(size)
 
         if not folder.exists():
-            with _logged_errors():
+            with logged_errors():
                 simulation.run(main)
         return folder
 
@@ -336,39 +336,26 @@ def _first(error: BaseException) -> BaseException:
     return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
-@contextmanager
-def _logged_errors() -> Iterator[list[str]]:
-    """Collect the exceptions that nodes log, and drop all other events."""
-    errors, before = list[str](), structlog.get_config()
-
-    def collect(_logger: object, _level: str, event: dict[str, object]) -> None:
-        if event.get("exc_info") or event["event"] == "worker_broke":
-            errors.append(f"{event['event']}: {traceback.format_exc(limit=-3)}")
-        raise structlog.DropEvent
-
-    structlog.configure(
-        processors=[collect], wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR)
-    )
-    try:
-        yield errors
-    finally:
-        structlog.configure(**before)
-
-
 def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--subject",
-        choices=SUBJECTS,
+        choices=(*SUBJECTS, "neutral"),
         default="images",
         help="`orders` has practice software; `pairs` has 192 histories of two decisions, and "
         "`additions` 120 of a result in another clinic's study; "
         "in `routers` no clinic can be dialled; in `hiding` all are separate practices, and "
-        "in `keys` they mostly correct studies",
+        "in `keys` they mostly correct studies; `neutral` compares a history with and without an "
+        "event that should change nothing",
     )
     parser.add_argument("--histories", type=int, default=300, help="each has the next seed")
     parser.add_argument("--steps", type=int, default=40, help="of each history")
     parser.add_argument(
-        "--only", nargs="+", choices=KINDS, default=(), metavar="KIND", help="these kinds of steps"
+        "--only",
+        nargs="+",
+        choices=(*KINDS, *EVENTS),
+        default=(),
+        metavar="KIND",
+        help="these kinds of steps, or these neutral events",
     )
     parser.add_argument("--s3", action="store_true", help="with the images in SeaweedFS")
     parser.add_argument(
@@ -377,6 +364,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
+    if options.subject == "neutral":
+        return run_comparisons(context, options.histories, options.only)
     with seaweedfs(context.folder / "s3") if options.s3 else nullcontext() as s3:
         return _run(options, context, s3)
 

@@ -6,11 +6,13 @@ deliver at once. Therefore the nodes are idle whenever all tasks wait, and the c
 """
 
 import errno
+import logging
 import math
 import os
 import random
 import socket
 import threading
+import traceback
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
@@ -24,6 +26,7 @@ from typing import Any, TypeVar
 from unittest.mock import patch
 
 import outcome
+import structlog
 import trio
 import trio.testing
 
@@ -79,6 +82,25 @@ def with_threads() -> Iterator[None]:
         yield
     finally:
         _has_threads.reset(token)
+
+
+@contextmanager
+def logged_errors() -> Iterator[list[str]]:
+    """Collect the exceptions that nodes log, and drop all other events."""
+    errors, before = list[str](), structlog.get_config()
+
+    def collect(_logger: object, _level: str, event: dict[str, object]) -> None:
+        if event.get("exc_info") or event["event"] == "worker_broke":
+            errors.append(f"{event['event']}: {traceback.format_exc(limit=-3)}")
+        raise structlog.DropEvent
+
+    structlog.configure(
+        processors=[collect], wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR)
+    )
+    try:
+        yield errors
+    finally:
+        structlog.configure(**before)
 
 
 class _Listener(trio.abc.Listener[trio.SocketStream]):
