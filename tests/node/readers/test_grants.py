@@ -277,3 +277,10 @@ async def test_a_patient_whom_another_clinic_has_misfiled_in_an_own_study_is_not
     await three.change(west, browse=())
     assert len(sued.context.archive.study_entries("1.2.3")) == 2
     assert OTHER not in await listed(sued, "PatientID=Quirling-8")
+
+
+async def test_a_patient_id_names_her_after_her_last_study_was_deleted_to_make_room(three):
+    await receive(three.sued, image(OWN, ANNA, "Muster-7"))
+    archive = three.sued.context.archive
+    archive.remove_study(OWN, archive.study_entries(OWN), keeps_record=True)
+    assert STUDY in await listed(three.sued, "PatientID=Muster-7")
