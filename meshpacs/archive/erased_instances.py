@@ -18,6 +18,7 @@ from threading import Lock
 from typing import BinaryIO
 
 import msgpack
+import msgspec
 
 from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import forget_absent_instances, recount_study, remove_unused_contents
@@ -29,6 +30,7 @@ from meshpacs.archive.index.patient_and_study_rows import (
     forget_removed_values,
 )
 from meshpacs.archive.index.reader import is_uploaded
+from meshpacs.archive.index.reading_rows import ReadingRows, reading_rows, restore_reading
 from meshpacs.archive.index.returned_instances import (
     Returned,
     note_erased_names,
@@ -60,6 +62,9 @@ FETCHED = "fetched-"
 
 MANIFESTS = "manifests"
 """The file with a hidden study's manifests, in case the index is lost."""
+
+READING = "reading"
+"""The file with a hidden study's `ReadingRows`, which the index drops with the study."""
 
 
 class _Row(Frozen):
@@ -97,7 +102,8 @@ class ErasedInstances:
         return len(self._instances(name))
 
     def _instances(self, name: str) -> list[Path]:
-        return [path for path in _listed(self.folder / name) if MANIFESTS not in path.name]
+        paths = _listed(self.folder / name)
+        return [path for path in paths if MANIFESTS not in path.name and READING not in path.name]
 
     def files(self, name: str) -> dict[Digest, Path]:
         """The files hidden in the subfolder `name`, by the roots of their contents."""
@@ -242,12 +248,15 @@ class ErasedInstances:
         with self._storage.index.reading() as con:
             query = "SELECT sop_uid, root FROM losses WHERE study_uid = ?"
             lost = [row for row in con.execute(query, (study_uid,)) if is_erased(*row)]
+            reading = reading_rows(con, study_uid)
         if not rows and not lost:
             return 0
         with self._filling(name, study_uid) as folder:
             for row in rows:
                 prefix = OWN if row.own else FETCHED
                 self._keep(row.name, folder / f"{prefix}{row.name.file}")
+            with suppress(OSError):  # as for the manifests
+                disk.write_durably(folder / READING, msgspec.msgpack.encode(reading))
 
         def remove(tx: IndexTransaction) -> None:
             syntaxes = ((row.sop_uid, row.identity.transfer_syntax) for row in rows)
@@ -357,6 +366,7 @@ class ErasedInstances:
             MeshError: the disk is full or failing. What is left stays hidden.
         """
         restored = 0
+        reading = self._dropped_reading(name)
         paths = dict.fromkeys(self._instances(name), True)
         if roots is not None:
             paths = {path: roots[root] for root, path in self.files(name).items() if root in roots}
@@ -374,10 +384,22 @@ class ErasedInstances:
                 self._storage.blobs.move_to_damaged(path)
             except OSError as error:
                 raise disk.disk_fault(error, path.parent) from error
+        if restored and reading:
+            self._storage.index.write(lambda tx: restore_reading(tx, reading))
         with self.adding:
             if not self.count(name):
                 self.delete(name)
         return restored
+
+    def _dropped_reading(self, name: str) -> ReadingRows | None:
+        """The rows that a hidden study had, unless the study is here and has its own."""
+        with suppress(OSError, msgspec.DecodeError):
+            encoded = (self.folder / name / READING).read_bytes()
+            reading = msgspec.msgpack.decode(encoded, type=ReadingRows)
+            query = "SELECT 1 FROM studies WHERE study_uid = ?"
+            if not self._storage.index.fetch_one(query, reading.study_uid):
+                return reading
+        return None
 
     def delete_contents(self, name: str, roots: Collection[Digest]) -> int:
         """Delete these hidden contents permanently, and their files in `damaged/`; return how many.

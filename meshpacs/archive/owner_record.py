@@ -30,7 +30,6 @@ from meshpacs.archive.index.database import (
     save_manifest,
 )
 from meshpacs.archive.index.reopenings import restore_reopenings
-from meshpacs.archive.index.report_needs import ReportNeed, save_need
 from meshpacs.common import disk
 from meshpacs.common.errors import MeshError
 from meshpacs.common.logger import log
@@ -194,8 +193,10 @@ class OwnerRecord:
                 "INSERT OR IGNORE INTO program_results VALUES (?)",
                 self._rows("SELECT * FROM program_results"),
             )
-            for need in self._rows("SELECT * FROM report_needs"):
-                save_need(tx.con, ReportNeed(*need))
+            tx.con.executemany(  # also those of deleted studies, whose records are refilled later
+                "INSERT OR REPLACE INTO report_needs VALUES (?, ?, ?, ?, ?)",
+                self._rows("SELECT * FROM report_needs"),
+            )
             restore_reopenings(tx.con, self._rows("SELECT * FROM reopenings"))
             for study_uid, *manifest in self._rows("SELECT * FROM manifests"):
                 # With its manifest, a study that was lost would count as deleted by a user.

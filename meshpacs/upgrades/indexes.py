@@ -76,6 +76,8 @@ def complete_index(path: Path) -> None:
         return
     # That of 0.10.0 fails the check of SQLite 3.40. Opening the index creates today's.
     change(path, "DROP TABLE IF EXISTS patient_alternatives;")
+    # That of 0.10.0 also removes the row of a study that is deleted to make room.
+    change(path, "DROP TRIGGER IF EXISTS need_removed;")
     try:
         with closing(IndexDatabase(path, sync_folder)) as index:
             index.write(_complete)

@@ -3,6 +3,8 @@
 A study waits for none if a doctor has marked it so, or if all its images were old when they were
 imported. Only the import itself records that. A date alone says nothing, as a modality's clock may
 be wrong, and a rebuilt index has new times of arrival. So a study without a row waits.
+
+The row of a study that is deleted to make room ends with its record (`absent_records.py`).
 """
 
 import json
@@ -93,15 +95,16 @@ def need_after_import(con: sqlite3.Connection, header: Header) -> ReportNeed | N
     today = _today()
     if header.modality in NOT_READ or not is_old_image(header):
         return None
-    images, has_losses, counted, imported_day, is_due, mark = con.execute(
+    images, has_losses, counted, imported_day, is_due, mark, is_absent = con.execute(
         f"SELECT {_ALL_IMAGES}, EXISTS (SELECT 1 FROM losses WHERE study_uid = ?1),"  # noqa: S608
-        " images, imported_day, is_due, mark"
+        " images, imported_day, is_due, mark,"
+        " EXISTS (SELECT 1 FROM absent_now WHERE study_uid = ?1)"
         " FROM (SELECT ?1 AS study_uid) n LEFT JOIN report_needs USING (study_uid)",
         (header.study_uid,),
     ).fetchone()
     if has_losses:
         return None
-    if not images and counted is None:
+    if not images and (counted is None or is_absent):
         return ReportNeed(header.study_uid, 0, today)
     if imported_day is None or imported_day < today - PRIOR_DAYS or counted < images:
         return None
@@ -131,6 +134,18 @@ def save_need(con: sqlite3.Connection, need: ReportNeed) -> None:
         " WHERE EXISTS (SELECT 1 FROM studies WHERE study_uid = ?1)",
         need,
     )
+
+
+def needs_of_absent(con: sqlite3.Connection, uids: Collection[str]) -> dict[str, bool]:
+    """Whether these studies need a report, for the deleted ones whose row decides that."""
+    rows = con.execute(
+        "SELECT study_uid,"
+        " CASE WHEN mark NOT NULL THEN mark WHEN is_due THEN 1 WHEN imported_day THEN 0 END"
+        " FROM report_needs JOIN absent_now USING (study_uid)"
+        " WHERE study_uid IN (SELECT value FROM json_each(?))",
+        (json.dumps(list(uids)),),
+    )
+    return {uid: bool(need) for uid, need in rows if need is not None}
 
 
 def save_imported(con: sqlite3.Connection, need: ReportNeed) -> None:

@@ -172,7 +172,9 @@ _KNOWN = (
     f" {HAS_ERASED_NAMES}, EXISTS (SELECT 1 FROM corrections WHERE study_uid = :study_uid)"
     " OR EXISTS (SELECT 1 FROM own_patients WHERE study_uid = :study_uid),"
     " EXISTS (SELECT 1 FROM report_needs WHERE study_uid = :study_uid"
-    "  AND (NOT is_due OR mark NOT NULL)),"
+    "  AND (NOT is_due OR mark NOT NULL)"
+    # A deleted study that is fetched has no new images.
+    "  AND (:own OR NOT EXISTS (SELECT 1 FROM absent_studies WHERE study_uid = :study_uid))),"
     " EXISTS (SELECT 1 FROM studies WHERE study_uid = :study_uid"
     "  AND (instr(modalities, 'SR') OR instr(modalities, 'DOC')))"
     " FROM (SELECT 1) LEFT JOIN instances ON sop_uid = :sop_uid"
@@ -197,8 +199,9 @@ def add_row(
     if own and header.sop_class == KEY_OBJECT_SELECTION:
         row = header.sop_uid, header.study_uid, came_from
         tx.con.execute("INSERT OR IGNORE INTO key_objects VALUES (?, ?, ?)", row)
+    keys = {"sop_uid": header.sop_uid, "study_uid": header.study_uid, "content": content}
     held, lost, has_returned, has_names, has_correction, has_need, has_documents = tx.con.execute(
-        _KNOWN, {"sop_uid": header.sop_uid, "study_uid": header.study_uid, "content": content}
+        _KNOWN, {**keys, "own": own}
     ).fetchone()
     if held == content:
         if own:

@@ -73,7 +73,7 @@ class ReportStates(Frozen):
         oldest = _first_recent_day()
         old = []
         patients = dict[str, object]()
-        for match in matches:
+        for match in await self._with_needs_of_absent(matches):
             uid = study_uid_of(match)
             modalities = set(match.record.get(MODALITIES, ()))
             if states.get(uid) in (ReportState.UNREAD, ReportState.INCOMPLETE):
@@ -103,6 +103,17 @@ class ReportStates(Frozen):
         for uid in await self._from_elsewhere(old):
             states.pop(uid, None)
         return states
+
+    async def _with_needs_of_absent(self, matches: Collection[Match]) -> Collection[Match]:
+        """Add the needs of this clinic's deleted studies, which their holders do not know."""
+        context = self._node.context
+        if not (uids := [study_uid_of(match) for match in matches if not match.owners]):
+            return matches
+        needs = await context.executor.read(context.archive.needs_of_absent, uids)
+        return [
+            replace(match, needs_report=needs.get(study_uid_of(match), match.needs_report))
+            for match in matches
+        ]
 
     async def _with_outdated_drafts(self, matches: Iterable[Match]) -> set[str]:
         """The reported studies whose drafts were all saved before the newest report was here.

@@ -12,6 +12,7 @@ from meshpacs.features.reports.views import DraftView
 from meshpacs.node.core.home import Home
 from meshpacs.operation.backup.restore import restore
 from meshpacs.query.order import ACCESSION
+from meshpacs.query.reported_images import Reopening
 from meshpacs.web.page.studies import studies, study_filters
 from meshpacs.web.users import User
 from tests.dataset.small_files import instance
@@ -100,6 +101,35 @@ async def test_an_erased_study_that_is_sent_again_has_no_mark(two, tmp_path):
     await nord.service.erasures.erase("1.1", "faulty", confirmed=True)
     await send(nord, image(5))
     assert await unread(person) == {"1.1"}
+
+
+async def test_a_stopped_erasure_leaves_the_reading_list_as_it_was(two, tmp_path):
+    nord, person = two[0], await browser(two[0].service, tmp_path / "web")
+    await imported(nord, tmp_path / "a", old("1.2"), old("1.2", 2))
+    for uid in ("1.3", "1.4"):
+        for series in range(1, 6):  # the files come back in the order of their digests
+            await send(nord, old(uid, series))
+        await nord.service.reports.sign(uid, "Normal", signer="Eva")
+    nord.context.archive.reopen(("1.3", "", ""), Reopening.ORDER)
+    await mark(nord, NeedMark.NOT_NEEDED, "1.1")
+    for uid in ("1.1", "1.2", "1.3", "1.4"):
+        await nord.service.erasures.erase(uid, "other", confirmed=True)
+        await nord.service.erasures.stop(uid)
+    assert await listed(person) == {"1.3": "unread", "1.4": "reported"}
+    assert await unread(person) == {"1.3"}
+
+
+async def test_a_deleted_study_needs_no_more_report_than_before(two, tmp_path):
+    (nord, sued), person = two, await browser(two[0].service, tmp_path / "web")
+    await imported(nord, tmp_path / "a", old("1.2"), old("1.2", 2))
+    await mark(nord, NeedMark.NOT_NEEDED, "1.1")
+    for uid in ("1.1", "1.2"):
+        await sued.fetch(uid)
+        await nord.service.deletion.delete(uid, confirmed=True)
+    assert await listed(person) == {}
+    await nord.fetch("1.2")
+    await send(nord, image(3))
+    assert await listed(person) == {"1.1": "unread"}
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
