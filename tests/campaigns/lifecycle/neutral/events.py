@@ -21,6 +21,7 @@ from tests.campaigns.lifecycle.clinic import Clinic
 from tests.campaigns.lifecycle.commands import CACHE_S
 from tests.campaigns.lifecycle.images import RESULT_SERIES, Image
 from tests.campaigns.lifecycle.neutral.world import (
+    ANNA,
     OTHER,
     PATIENTS,
     NeutralWorld,
@@ -68,7 +69,7 @@ def event(*allowed: Allowed, seen_at_s: float = SOON_S):
 
 
 CACHED = Allowed(r"stored: {study} {clinic}", "replication.md#the-cache")
-ADDED = Allowed(r"contents: \W*{study}\b", "viewer.md#measure")
+ADDED = Allowed(r"contents: \W*{study}\b|stored: {study} ", "viewer.md#measure")
 HIS_ROW = Allowed(
     r"\| (ours|all unread) \| page \| [\w ]+: {study}\b", "reports.md#find-unread-studies"
 )
@@ -136,9 +137,9 @@ async def rebuild_index(world):
     return {"clinic": clinic}
 
 
-@event(Allowed(r"^- {clinic} \| all unread .*stored: \S+ {clinic}$", "home.md"))
+@event(Allowed(r"^- \w+ \| all unread .*stored: \S+ {clinic}$", "home.md"))
 async def restore_backup(world):
-    """A backup has no grants, so a holder must name a patient again to list its own copy."""
+    """A backup has no grants, so a holder lists its copy once the patient is named again."""
     clinic = world.random.choice(world.running)
     await succeed(clinic, "backup", clinic.backup, "--plain")
     await clinic.stop()
@@ -195,7 +196,8 @@ async def open_study(world):
     clinic, study = _visit(world)
     user = world.user(clinic)
     for part in ("", "/contents", "/reports"):
-        assert (await user.web(f"/images/{study.uid}{part}")).status == 200
+        reply = await user.web(f"/images/{study.uid}{part}")
+        assert reply.status == 200, f"{clinic} cannot show {part} of {study.uid}"
     return {"clinic": clinic, "study": study.uid}
 
 
@@ -340,7 +342,14 @@ async def other_brings_cd(world, person=OTHER):
     return {"clinic": cd.owner, "study": cd.uid, "id": cd.patient_id, "family_name": family_name}
 
 
-@event(HIS_ROW, STRANGER)
+@event(
+    HIS_ROW,
+    STRANGER,
+    Allowed(
+        r"\| priors of .*(study: {study} .*possible|report state: {study}|No priors were found)",
+        "patient-matching.md#are-two-patients-one-person",
+    ),
+)
 async def unidentified_brings_cd(world):
     return await other_brings_cd(world, Person("Unknown^Male", ""))
 
@@ -381,7 +390,8 @@ async def other_is_erased(world):
 @event(
     Allowed(ALL_ANSWERED, "connect-clinics.md#invite-a-clinic"),
     Allowed(
-        r"warning: (.* answer only if you look up a patient|withheld {clinic})",
+        r"warning: (.* answer only if you look up a patient|withheld {clinic})"
+        r"|warning: Priors were not sought",
         "connect-clinics.md#one-organisation-or-separate-practices",
     ),
 )
@@ -423,8 +433,13 @@ async def undo_restriction(world):
     )
 )
 async def undo_erasure(world):
+    """Not of Anna's last study at the clinic that may have confirmed her prior: that match ends."""
     erase = "erase {uid} --reason other --yes"
-    study = _study(world)
+    hers = world.studies[0]
+    is_last = (
+        sum(s.patient_id == hers.patient_id for s in world.studies_at(world.owner(hers), ANNA)) == 1
+    )
+    study = world.random.choice([s for s in world.studies[is_last:] if s.person in PATIENTS])
     drafts = await world.owner(study).service.reports.store.studies(signed=False)
     names = await _take_back(world, study, erase, "erase {uid} --stop")
     return {**names, "drafted": study.uid if study.uid in drafts else "none"}
