@@ -22,7 +22,7 @@ from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Mutable, field
 from meshpacs.dataset.dates import DAY_US
 from meshpacs.dataset.uids import Service, service_of
-from meshpacs.dicom.ae_activity import silent_entries
+from meshpacs.dicom.ae_activity import activity_of, silent_entries
 from meshpacs.dicom.ae_registry import AeRegistry, RemoteAe, move_command
 from meshpacs.dicom.local_accounts import Account
 from meshpacs.dicom.protocol import pdu
@@ -161,7 +161,11 @@ class AccessControl(Mutable):
     def _silent_devices(
         self, caller: RecentCaller, failure: Failure, first_us: Micros
     ) -> list[RemoteAe]:
-        """The entries that a rejected caller may belong to: by its title, or else by its host."""
+        """The entries that a rejected caller may belong to: by its title, or else by its host.
+
+        Of a host's entries, the likeliest comes first. For a sender, only a stored image shows that
+        they still work: a renamed modality may keep its former title for C-ECHO or the worklist.
+        """
         if failure.why not in ("unlisted", "address", "called") or not is_ae_title(caller.title):
             return []
         since_us = min(failure.since_us, first_us)
@@ -170,8 +174,13 @@ class AccessControl(Mutable):
         if silent := silent_entries(caller.title, since_us, titled, callers):
             return silent
         at_host = self.ae_registry.at_host(caller.host)
-        is_silent = all(silent_entries(ae.title, since_us, [ae], callers) for ae in at_host)
-        return list(at_host) if is_silent else []
+        ranks = {}
+        for entry in at_host:
+            last = activity_of(entry, self.ae_registry.titled(entry.title), callers)
+            if (last.last_study_us if caller.is_sender else last.last_contact_us) > since_us:
+                return []
+            ranks[entry] = (caller.is_sender and "store" in entry.services, last.last_contact_us)
+        return sorted(at_host, key=ranks.__getitem__, reverse=True)
 
     def _remedy(self, caller: RecentCaller, failure: Failure) -> str:
         """The reason and the remedy for a caller that has an entry."""
@@ -312,7 +321,12 @@ class AccessControl(Mutable):
             return None
         detail = mend if kind == "other" else detail
         counts = self._is_attempt_of_device(request, host)
-        self.recent.note(request.calling, host, kind, detail, listed_as=listed_as, counts=counts)
+        wanted = {service_of(context.abstract_syntax) for context in request.contexts}
+        is_sender = Service.STORE in wanted and Service.GET not in wanted  # C-GET proposes storage
+        self.recent.note(
+            request.calling, host, kind, detail,
+            listed_as=listed_as, counts=counts, is_sender=is_sender,
+        )  # fmt: skip
         why = pdu.describe_reject(reject)
         if self._logged.is_new(request.called, request.calling, host, why):
             log.warning(

@@ -26,6 +26,8 @@ OLD, NEW, THIRD = "192.0.2.7", "192.0.2.8", "192.0.2.9"
 CT = RemoteAe("CT1", OLD, 104)
 CT_IMAGE = "1.2.840.10008.5.1.4.1.1.2"
 VERIFICATION = "1.2.840.10008.1.1"
+FIND = "1.2.840.10008.5.1.4.1.2.2.1"
+WORKLIST = "1.2.840.10008.5.1.4.31"
 
 
 class Clinic:
@@ -77,7 +79,11 @@ EVENTS = {
     "is served": lambda clinic: clinic.call(OLD),
     "stores": lambda clinic: (clinic.call(OLD), clinic.access.recent.note_study("CT1", OLD)),
     "retrieves": lambda clinic: clinic.access.recent.note_success("CT1", OLD, "move"),
-    "queries each day": lambda clinic: clinic.nightly(wants="1.2.840.10008.5.1.4.1.2.2.1"),
+    "queries each day": lambda clinic: clinic.nightly(wants=FIND),
+    "echo": lambda clinic: clinic.call(OLD, wants=VERIFICATION),
+    "gets its worklist": lambda clinic: clinic.call(OLD, wants=WORKLIST),
+    "new title queries": lambda clinic: clinic.call(OLD, REPEATED, title="VIEW", wants=FIND),
+    "has a retired title": lambda clinic: clinic.list(replace(CT, title="CT0"), CT),
     "nightly echo": lambda clinic: clinic.nightly(wants=VERIFICATION),
     "nightly echo of a monitor": lambda clinic: clinic.nightly(title="MON", wants=VERIFICATION),
     "port scan": lambda clinic: clinic.call(THIRD, 50, title="NMAP", called="ANY-SCP"),
@@ -110,12 +116,16 @@ EVENTS = {
         ("one invalid study, stores, one invalid study, stores, one invalid study", None),
         ("full disk", None),
         ("new title, new title is approved", None),
-        ("has a second title, new title, is served", None),
+        ("has a second title, new title, stores", None),
+        ("new title queries, is served", None),
         ("new title, stores, new title", None),
         ("invalid images, stores", None),
         ("has no port, moves without a port, gets a port", None),
         ("moves into a firewall, retrieves", None),
         ("stores, new title", f"ae add FACTORY {OLD} --service echo"),
+        ("stores, new title, echo", "listed for CT1"),
+        ("new title, gets its worklist, new title", "listed for CT1"),
+        ("has a retired title, stores, new title", "listed for CT1"),
         ("stores, title in lower case", "listed for CT1"),
         ("stores, factory reset", "listed for CT1"),
         ("stores, new address", f"ae move CT1 {NEW}"),

@@ -84,6 +84,8 @@ class RecentCaller(Frozen):
     Only a success of the same kind ends a failure: a modality may get its worklist before each
     study that it cannot store.
     """
+    is_sender: bool = False
+    """Whether one of its rejected associations was meant to store."""
 
     @property
     def lacks_entry(self) -> bool:
@@ -144,6 +146,7 @@ class RecentCallers:
         listed_as: tuple[str, ...] = (),
         *,
         counts: bool = True,
+        is_sender: bool = False,
     ) -> None:
         """Note an association, with the fields of `RecentCaller`. `counts`: see `note_failure`."""
         now_us = wall_us()
@@ -156,6 +159,7 @@ class RecentCallers:
             refused_services=services,
             unknown_classes=classes,
             listed_as=listed_as,
+            is_sender=is_sender or before.is_sender,
         )
         if rejected:
             self._change(title, host, echo_us=0)
