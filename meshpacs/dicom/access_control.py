@@ -214,7 +214,8 @@ class AccessControl(Mutable):
                 )
             case "image" | "failed":
                 return phrase(
-                    "Its images are not stored: {reason} Correct that, and send them again.",
+                    "It sends images that are not stored: {reason} Correct that, and send them "
+                    "again.",
                     reason=failure.detail,
                 )
             case _:

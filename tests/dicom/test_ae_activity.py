@@ -53,6 +53,16 @@ class Clinic:
             self.call(OLD)
             self.access.recent.note_failure("CT1", OLD, wanted, why=why, detail=detail)
 
+    def store(self) -> None:
+        self.call(OLD)
+        self.access.recent.note_study("CT1", OLD)
+        self.access.recent.note_success("CT1", OLD, "store")
+
+    def store_in_part(self) -> None:
+        for _ in range(REPEATED):
+            self.access.recent.note_study("CT1", OLD)
+            self.fail("store", "image", "No study UID.", times=1)
+
     def nightly(self, **call) -> None:
         for _ in range(7):
             self.now_us += DAY_US
@@ -77,7 +87,8 @@ def clinic(monkeypatch) -> Clinic:
 
 EVENTS = {
     "is served": lambda clinic: clinic.call(OLD),
-    "stores": lambda clinic: (clinic.call(OLD), clinic.access.recent.note_study("CT1", OLD)),
+    "stores": Clinic.store,
+    "some invalid images each time": Clinic.store_in_part,
     "retrieves": lambda clinic: clinic.access.recent.note_success("CT1", OLD, "move"),
     "queries each day": lambda clinic: clinic.nightly(wants=FIND),
     "echo": lambda clinic: clinic.call(OLD, wants=VERIFICATION),
@@ -120,6 +131,7 @@ EVENTS = {
         ("new title queries, is served", None),
         ("new title, stores, new title", None),
         ("invalid images, stores", None),
+        ("some invalid images each time, stores", None),
         ("has no port, moves without a port, gets a port", None),
         ("moves into a firewall, retrieves", None),
         ("stores, new title", f"ae add FACTORY {OLD} --service echo"),
@@ -131,6 +143,7 @@ EVENTS = {
         ("stores, new address", f"ae move CT1 {NEW}"),
         ("echo to a wrong title", "Enter MESHPACS"),
         ("stores, invalid images", "not stored: No study UID."),
+        ("some invalid images each time", "not stored: No study UID."),
         ("invalid images, is served", "not stored: No study UID."),
         ("has no port, moves without a port, is served", f"ae add CT1 {OLD}:PORT"),
         ("moves into a firewall, stores", "fails: No answer. Check"),
@@ -150,7 +163,7 @@ def test_refused_callers_are_listed_until_they_are_approved_or_served(clinic):
         ("CT1", "image", "No study UID."),
         ("US1", "unlisted", ""),
     ]
-    clinic.access.recent.note_study("CT1", OLD)
+    clinic.store()
     assert not list(refused_callers([CT, RemoteAe("US1", NEW)], clinic.access.recent.all()))
 
 

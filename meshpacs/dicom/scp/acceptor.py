@@ -151,7 +151,11 @@ async def serve_association(
         for denied in association.refused:
             recent.note_failure(request.calling, host, denied, why="service", detail=denied)
     await connection.accept(answer)
-    await _Dispatcher(scp, association).run()
+    try:
+        await _Dispatcher(scp, association).run()
+    finally:
+        if association.counts["stored"] and not association.counts["not_stored"]:
+            recent.note_success(request.calling, host, "store")
 
 
 def _offers(
@@ -325,13 +329,14 @@ class _Dispatcher:
             if counts["stored"] > stored:
                 recent.note_study(association.calling_title, association.host)
             if counts["not_stored"] > not_stored:
+                why = IMAGE_REFUSALS[association.not_stored_reason]
                 recent.note_failure(
                     association.calling_title,
                     association.host,
                     "store",
-                    why=IMAGE_REFUSALS[association.not_stored_reason],
+                    why=why,
                     detail=association.not_stored_detail,
-                    counts=not (counts["stored"] or not_stored),  # once, and only if all fail
+                    counts=not not_stored and why != "disk_full",  # once for each association
                 )
 
     async def _end_of_operation(self) -> None:

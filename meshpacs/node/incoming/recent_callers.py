@@ -180,7 +180,7 @@ class RecentCallers:
         self._change(title, host, echo_us=now_us, served_us=now_us)
 
     def note_study(self, title: str, host: str) -> None:
-        self.note_success(title, host, "store")
+        """Note a stored instance. It ends no failure, as the next one may be refused."""
         now_us = wall_us()
         self._change(title, host, study_us=now_us, served_us=now_us)
 
