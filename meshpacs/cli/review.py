@@ -121,7 +121,8 @@ def run_review(client: "Client", name: str, options: ReviewOptions) -> Json:
         table = client.post("/v1/reviews/pseudonyms", {"name": name}, answer_s=None)
         aside = write_tables(options.save, view, pseudonym_rows(table), picture, needs_load=True)
     if not is_for_script():
-        print_lines(*review_lines(view), *remark_lines(table["patients"]))
+        print_lines(*review_lines(view, has_tables=bool(options.save)))
+        print_lines(*remark_lines(table["patients"]))
         if view["left_out"]:
             print_lines("Left out:", *listed([_left_out(series) for series in view["left_out"]]))
         if options.save:
@@ -179,7 +180,7 @@ def _left_out(row: Json) -> str:
     )
 
 
-def review_lines(view: Json) -> Lines:
+def review_lines(view: Json, *, has_tables: bool = True) -> Lines:
     """Yield the numbers of words and masks, and the warnings."""
     unticked = [word["word"] for word in view["words"] if not word["is_ticked"]]
     more = ", …" if len(unticked) > 8 else ""
@@ -206,6 +207,8 @@ def review_lines(view: Json) -> Lines:
             f"  No description names the body part of {unknown} of them. To include only those "
             "without a face, put an x under shows_no_face in the review's series.csv."
         )
+        if not has_tables:
+            yield "  `--save FOLDER` writes that table, and `--load FOLDER` applies it."
     for key in view["warnings"]:
         yield warning(labels("review")[key])
     if lacking := [

@@ -210,7 +210,7 @@ class AccessControl(Mutable):
                 return phrase(
                     "Its C-MOVE fails: {reason}. Check the destination's port and firewall, and "
                     "retrieve again.",
-                    reason=failure.detail.removesuffix("."),
+                    reason=failure.detail,
                 )
             case "image" | "failed":
                 return phrase(

@@ -280,7 +280,7 @@ def move_ae(file: Path, title: str, host: str, former: str | None = None) -> Rem
         replaced = [entry for entry in entries if (entry.title, entry.host) == (title, name)]
         ports = (port, *(entry.port for entry in replaced), old.port)
         moved = replace(old, host=name, port=next(filter(None, ports), 0))
-        check_entry(moved, phrase("The new AE"))
+        check_entry(moved, phrase("The changed AE"))
         gone = (old, *replaced)
         write_ae_registry(file, [*(entry for entry in entries if entry not in gone), moved])
     before = [credential for entry in gone for credential in entry.credentials]
@@ -299,7 +299,7 @@ def change_ae(file: Path, title: str, host: str, *, port: int, services: tuple[s
         entries = read_ae_registry(file)
         old = _named(entries, title, host)[0]
         new = replace(old, port=port, services=services)
-        check_entry(new, phrase("The new AE"))
+        check_entry(new, phrase("The changed AE"))
         write_ae_registry(file, [new if entry == old else entry for entry in entries])
     detail = f"AE {title} at {new.address} changed to {' '.join(services)}"
     record_change(file.parent, detail, old.credentials, new.credentials)

@@ -343,7 +343,8 @@ class _Move(_Retrieval[messages.MoveRequest]):
                     *caller, "move", why="no_port", detail=self._request.destination
                 )
             elif isinstance(failure, DestinationFailed):
-                recent.note_failure(*caller, "move", why="not_delivered", detail=failure.comment)
+                detail = f"{failure.comment.removesuffix('.')} (port {failure.port})"
+                recent.note_failure(*caller, "move", why="not_delivered", detail=detail)
             raise
 
     async def _move(self, selected: RetrieveIdentifier) -> None:
@@ -384,7 +385,7 @@ class _Move(_Retrieval[messages.MoveRequest]):
             endpoint = endpoint_of(known, association.called_title, association.credentials())
         except LocalFault as fault:
             comment = destination_comment(fault, known.title, known.host)
-            raise DestinationFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+            raise DestinationFailed(comment, known.port) from fault
         originator = Originator(association.calling_title, request.message_id)
         destination = connect_to(
             endpoint, request.priority, originator, association.node_service.decodable

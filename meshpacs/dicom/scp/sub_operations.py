@@ -103,6 +103,10 @@ class RetrievalFailed(Exception):
 class DestinationFailed(RetrievalFailed):
     """This node could not open an association with the destination of a C-MOVE."""
 
+    def __init__(self, comment: str, port: int) -> None:
+        super().__init__(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment)
+        self.port = port
+
 
 def not_found_yet(silent: int) -> RetrievalFailed:
     """The failure for a retrieval that found nothing while some members have not answered."""
@@ -450,7 +454,7 @@ def connect_to(
                 await delivery.begin()
             except (Unavailable, PeerFault) as fault:
                 comment = destination_comment(fault, endpoint.called, endpoint.host)
-                raise DestinationFailed(statuses.CANNOT_PERFORM_SUB_OPERATIONS, comment) from fault
+                raise DestinationFailed(comment, endpoint.port) from fault
             yield delivery
 
     return open_destination

@@ -178,7 +178,8 @@ def list_(home: Home) -> Output:
     if refused:
         table = Table("Refused caller", "Last call", "Reason")
         for caller in refused:
-            why = f"{REFUSALS[caller.why].format(host=caller.host)}\n{caller.detail}"
+            label = {"no_port": "destination: ", "called": "called: "}.get(caller.why, "")
+            why = f"{REFUSALS[caller.why].format(host=caller.host)}\n{label}{caller.detail}"
             table.add_row(f"{caller.title} at {caller.host}", clock(caller.at_us), why.strip())
         yield ""
         yield table
