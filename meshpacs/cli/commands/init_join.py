@@ -124,7 +124,7 @@ def init(
     config = new_config(home, name, copies, space, **config_fields(options))
     if separate is None:
         separate = _ask_if_separate(home, prepared)
-    node = found(home, config, mesh_name or config.name, separate, key_file)
+    node = found(home, config, (mesh_name or "").strip() or config.name, separate, key_file)
     if node.unwritten:
         print_lines(warning(node.unwritten, "yellow"))
     _warn_of_replaced_values(home, prepared)

@@ -45,12 +45,12 @@ CHARSETS = (*(f"ISO_IR {number}" for number in _ISO_IR), "GB18030", "GBK")
 
 
 def with_clean_values(config: Config, file: str) -> Config:
-    """The configuration with days, times and bandwidth limits in one spelling.
+    """The configuration with name, days, times and bandwidth limits in one spelling.
 
     Raises:
         LocalFault: one cannot be read; the error mentions `file`.
     """
-    clean: dict[str, Any] = {}
+    clean: dict[str, Any] = {"name": config.name.strip()}
     for field, setting in SETTINGS.items():
         value = getattr(config, field)
         with naming_key(file, setting.key):

@@ -226,7 +226,7 @@ class ListedClinics:
             LocalFault: another entry does not match exactly one member, or `name` is taken.
         """
         if "name" in values:
-            self._check_new_name(str(values["name"]))
+            self._check_new_name(str(values["name"]).strip())
         resolved = dict(values)
         for key in filter(FIELDS.__contains__, values):
             written = self._written(key)

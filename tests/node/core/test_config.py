@@ -10,6 +10,7 @@ from msgspec.structs import fields
 
 from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.structs import replace
 from meshpacs.node.core.config import SETTINGS, Config
 from meshpacs.node.core.config_checks import CHARSETS
 from meshpacs.node.core.config_file import ConfigFile, default_toml, load_config, parse_config
@@ -99,7 +100,11 @@ def test_a_written_file_is_read_back_the_same(name, charset, level, listen):
         default_charset=charset,
         log_level=level,
     )
-    assert parse_config(default_toml(config), "file") == config
+    assert parse_config(default_toml(config), "file") == replace(config, name=name.strip())
+
+
+def test_the_name_is_trimmed():
+    assert parse_config('name = " north "', "config.toml").name == "north"
 
 
 def test_copies_are_off_unless_the_file_has_their_table():
