@@ -467,6 +467,25 @@ async def test_a_refused_instance_gets_its_status_and_the_next_is_stored(
         await echo(requestor)  # the stores are noted before the next request is served
         (caller,) = server.dicom_server._context.access_control.recent.all()
         assert caller.refusal == noted
+        assert caller.failures["store"].attempts == (0 if noted == "disk_full" else 1)
+
+
+async def test_only_an_association_that_stores_all_its_images_ends_a_failure() -> None:
+    from meshpacs.node.incoming.views import InstanceNotStored, NotStoredReason
+
+    invalid = InstanceNotStored(NotStoredReason.UNREADABLE, Unavailable("So it is."))
+    mesh = FakeNodeService()
+    async with running_server(mesh) as server:
+        recent = server.dicom_server._context.access_control.recent
+        for attempts in (1, 2, 3):
+            async with server.associate() as requestor:
+                for mesh.not_kept in (None, invalid, invalid, None):
+                    await store(requestor, b"z")
+                    await echo(requestor)
+                assert recent.all()[0].failures["store"].attempts == attempts
+        async with server.associate() as requestor:
+            await store(requestor, b"z")
+        await until(lambda: not recent.all()[0].failures)
 
 
 async def test_a_release_within_a_data_set_is_aborted_at_once() -> None:
