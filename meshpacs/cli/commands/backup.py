@@ -1,6 +1,6 @@
 """`meshpacs backup`, `backup-key` and `restore`."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from textwrap import indent
@@ -252,6 +252,7 @@ def _backup_lines(done: "BackupDone", folder: Path, *, is_whole: bool) -> Lines:
         f"{done.record.name or 'this node'}: {_amount(done.record)}. "
         f"{plural(done.copied, 'image')} copied ({size(done.copied_bytes)})."
     )
+    yield from _collection_lines(done.record.files, "in the backup")
     if done.is_encrypted:
         yield "It is encrypted."
     else:
@@ -487,6 +488,13 @@ def _amount(record: "BackupRecord") -> str:
     )
 
 
+def _collection_lines(files: Iterable[str], state: str) -> Lines:
+    from meshpacs.operation.backup.collection_files import count_collection_files
+
+    if count := count_collection_files(files):
+        yield f"Segmentations, teaching cases and the like: {plural(count, 'instance')} {state}."
+
+
 def _next_steps(home: Home, date: str) -> Lines:
     """Say what becomes of the decisions, orders and studies that are newer than the backup."""
     from meshpacs.common.members import Role
@@ -529,6 +537,8 @@ def _restored_lines(found: "Restored", tally: Json, home: Home | None) -> Lines:
         yield warning("These files of the backup are missing or damaged:", "red")
         yield from listed(found.damaged_files, err=True)
     yield from tally_lines(tally, "intact" if home is None else "restored")
+    intact = record.files.keys() - found.damaged_files
+    yield from _collection_lines(intact, "intact" if home is None else "restored")
     if home is None:
         if found.damaged_files or not found.tally.complete:
             remedy = "  `meshpacs backup FOLDER --verify` replaces what the node still has."

@@ -8,10 +8,11 @@ restored node builds from them. The next backup drops those that were withdrawn 
 that is restored from an older one deletes them when it learns of that decision.
 """
 
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from meshpacs.common.home_layout import SOURCE_ONLY
+from meshpacs.common.home_layout import SOURCE_ONLY, home_file
 from meshpacs.node.core.home import Home
 
 COLLECTION_ROWS = (Home.collection_images, Home.collection_images_aside)
@@ -31,3 +32,8 @@ def collection_files(home: Home) -> list[Path]:
                 if not (collection / SOURCE_ONLY).exists():
                     times[path] = path.stat().st_mtime_ns
     return sorted(times, key=times.__getitem__)
+
+
+def count_collection_files(names: Iterable[str]) -> int:
+    """How many of these paths in a home are `collection_files`."""
+    return sum(home_file(name) in COLLECTION_ROWS for name in names)

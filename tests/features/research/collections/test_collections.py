@@ -23,6 +23,7 @@ from meshpacs.mesh.protocol.messages import (
 from meshpacs.node.corrections.patient_corrections import typed_values
 from meshpacs.node.erasure.reasons import EraseReason
 from meshpacs.node.outgoing.gate import OtherMember, Withheld
+from meshpacs.operation.backup.collection_files import count_collection_files
 from meshpacs.operation.backup.restore import restore
 from tests.features.research.collections.lab import QUERY, TERMS, ct, research, store
 from tests.node.whole_nodes import ALL_STUDIES, uids
@@ -238,7 +239,9 @@ async def test_a_backup_has_a_readers_own_instances_until_their_study_is_withdra
 
     def saved(node, name):
         files = back_up_plain(node.home, tmp_path / name, lambda *_: None).record.files
-        return sum(file.startswith("collections/") for file in files)
+        count = sum(file.startswith("collections/") for file in files)
+        assert count_collection_files(files) == count
+        return count
 
     async def restore_lab():
         await lab.stop()
