@@ -344,6 +344,7 @@ def test_a_kept_measurement_is_listed_in_the_language_of_the_page(clinics, docto
     english = page.locator(".measured b").inner_text()
     page.goto("/studies")
     page.get_by_role("button", name="Deutsch").click()
+    expect(page.locator("html")).to_have_attribute("lang", "de")
     page.goto(f"/images/{study.uid}")
     expect(page.locator(".measured b")).to_have_text(english.replace(".", ","))
 
