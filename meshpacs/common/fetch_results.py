@@ -71,5 +71,9 @@ class MayBeWithheld(NoHolderFound):
     """No member shows the requested study, but some owners do not let this clinic browse."""
 
 
+class ManifestMissing(NoHolderFound):
+    """A holder of the requested study has answered, but without a manifest of it."""
+
+
 class StudyLost(NoHolderFound):
     """No member that answered has the requested study, and one says that it has lost it."""

@@ -259,6 +259,32 @@ async def test_a_backup_has_a_readers_own_instances_until_their_study_is_withdra
     await until(lambda: not released.at(lab).archive.study_entries(uid))
 
 
+@pytest.mark.parametrize("source_runs", [True, False])
+async def test_a_reader_says_that_a_restored_source_must_release_again(
+    released, tmp_path, source_runs
+):
+    north, lab = released.north, released.lab
+    uid = released.at(north).pseudonyms.uid(STUDY)
+    await released.at(lab).add_file(ct(9, "X", StudyInstanceUID=uid))
+    offered = released.at(lab).offered
+    uids = {key for key, (source, _) in offered.items() if source == north.context.node}
+    assert {uid} < uids  # with and without an own instance
+    for node in (north, lab):
+        folder = tmp_path / f"backup-{node.home.folder.name}"
+        back_up_plain(node.home, folder, lambda *_: None)
+        await node.stop()
+        shutil.rmtree(node.home.folder)
+        restore(folder, node.home, lambda *_: None)
+        if node is lab or source_runs:
+            await node.start()
+    await until(lambda: released.at(lab).failure)
+    collection = released.at(lab)
+    for study_uid in uids:
+        with pytest.raises(Unavailable) as caught:
+            await lab.service.collections.readers.fetch(collection, study_uid)
+        assert ("North no longer has" in caught.value.what) == source_runs
+
+
 async def test_a_readers_own_instances_stay_when_a_study_has_grown_and_is_released_again(released):
     north, lab = released.north, released.lab
     uid = released.at(north).pseudonyms.uid(STUDY)
