@@ -326,7 +326,9 @@ class User:
         self._question = "clinic"
         todo = (await self.web("/todo")).body.decode().partition('<div id="todo"')[2]
         for item in re.findall(r"(?s)<li\b.*?</li>", todo.partition("</main>")[0]):
-            self._note("page", "to do", _text(item))
+            # Any study of a patient may stand for her, and two patients may come in any order.
+            lines = re.split("</div>|</a>", re.sub(r'<a href="/images/.*?</a>', "", item))
+            self._note("page", "to do", *sorted(filter(None, map(_text, lines))))
         with on(self.clinic.host):
             health = await self.clinic.service.health.report()
         self._note("health", "level", health.level.name)
