@@ -53,6 +53,9 @@ BEFORE_0_10_0 = (
     "DROP TRIGGER IF EXISTS need_renewed",
 )
 
+DROP_CHANGED_TRIGGER = "DROP TRIGGER IF EXISTS need_removed;"
+"""That of 0.10.0 also removes the row of a study that is deleted to make room."""
+
 FORMAT_OF_0_10_0 = 4
 
 
@@ -76,8 +79,7 @@ def complete_index(path: Path) -> None:
         return
     # That of 0.10.0 fails the check of SQLite 3.40. Opening the index creates today's.
     change(path, "DROP TABLE IF EXISTS patient_alternatives;")
-    # That of 0.10.0 also removes the row of a study that is deleted to make room.
-    change(path, "DROP TRIGGER IF EXISTS need_removed;")
+    change(path, DROP_CHANGED_TRIGGER)
     try:
         with closing(IndexDatabase(path, sync_folder)) as index:
             index.write(_complete)
