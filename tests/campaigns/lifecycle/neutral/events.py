@@ -69,17 +69,23 @@ def event(*allowed: Allowed, seen_at_s: float = SOON_S):
 
 
 CACHED = Allowed(r"stored: {study} {clinic}", "replication.md#the-cache")
-ADDED = Allowed(r"contents: \W*{study}\b|stored: {study} ", "viewer.md#measure")
+ADDED = Allowed(
+    r"contents: \W*{study}\b|stored: {study} |priors of .*page \| study: {study} \S+ CT ",
+    "viewer.md#measure",
+)
 HIS_ROW = Allowed(
     r"\| (ours|all unread) \| page \| [\w ]+: {study}\b", "reports.md#find-unread-studies"
 )
 ALL_ANSWERED = r"warning: All \d clinics have answered"
 
+UNKNOWN_MARK = Allowed(
+    r"report state: ({marked})( Unread)?$|^\+ \w+ \| all unread \| page \| [\w ]+: ({marked}) ",
+    "reports.md#studies-that-need-no-report",
+)
+"""Only its owner knows that a study needs no report."""
+
 ABSENT = (
-    Allowed(
-        r"report state: ({marked})( Unread)?$|^\+ \w+ \| all unread \| page \| [\w ]+: ({marked}) ",
-        "reports.md#studies-that-need-no-report",
-    ),
+    UNKNOWN_MARK,
     Allowed(r"^- .*(stored|owner): \S+ {clinic}$", "replication.md#searches-during-an-absence"),
     Allowed(
         rf"{ALL_ANSWERED}|its studies were searched at|Ask absent clinics when they are back",
@@ -92,6 +98,11 @@ LATE = (
     Allowed(r"level: (FINE|DEGRADED)|problem: .*{clinic}", "monitoring.md"),
 )
 """What an absence may change once the clinic is not back in time. No status is among it."""
+
+
+def _marked(world: NeutralWorld, clinic: Clinic) -> str:
+    """A pattern for the studies that a clinic has marked as needing no report."""
+    return "|".join(study.uid for study in world.marked if world.owner(study) is clinic) or "none"
 
 
 def _study(world: NeutralWorld) -> Study:
@@ -137,7 +148,10 @@ async def rebuild_index(world):
     return {"clinic": clinic}
 
 
-@event(Allowed(r"^- \w+ \| all unread .*stored: \S+ {clinic}$", "home.md"))
+@event(
+    Allowed(r"^- \w+ \| all unread .*(stored|owner): \S+ {clinic}$", "home.md"),
+    Allowed(r"^\+ (?!{clinic} )\w+ \| all unread \| page \| [\w ]+: ({marked}) ", "home.md"),
+)
 async def restore_backup(world):
     """A backup has no grants, so a holder lists its copy once the patient is named again."""
     clinic = world.random.choice(world.running)
@@ -146,7 +160,7 @@ async def restore_backup(world):
     shutil.rmtree(clinic.home.folder)
     await succeed(clinic, "restore", clinic.backup)
     await _start(world, clinic)
-    return {"clinic": clinic}
+    return {"clinic": clinic, "marked": _marked(world, clinic)}
 
 
 @event(
@@ -213,8 +227,7 @@ async def export_study(world):
 
 async def _close(world: NeutralWorld, clinic: Clinic) -> Names:
     await clinic.stop()
-    marked = (study.uid for study in world.marked if world.owner(study) is clinic)
-    return {"clinic": clinic, "marked": "|".join(marked) or "none"}
+    return {"clinic": clinic, "marked": _marked(world, clinic)}
 
 
 @event(*ABSENT, seen_at_s=NIGHT_S)
@@ -324,12 +337,17 @@ def _his(world: NeutralWorld) -> tuple[Clinic, Study]:
 
 STRANGER = Allowed(
     r"\| {id} \| page \| warning: (.* also ha(s|ve) this Patient ID|Show them)"
+    r"|^\+ {clinic} \| {id} .*warning: (?i:.*(from the order|other_name|an alias|under To do))"
     r"|^. {clinic} .*to do: .*{family_name}, ",
     "patient-data.md#whom-a-patient-id-means",
 )
+OFFERED = Allowed(
+    r"\| priors of .*(study: {study} .*possible|report state: {study}|No priors were found)",
+    "patient-matching.md#are-two-patients-one-person",
+)
 
 
-@event(HIS_ROW, STRANGER)
+@event(HIS_ROW, STRANGER, OFFERED)
 async def other_brings_cd(world, person=OTHER):
     """The hospital has given him the ID that one of this clinic's patients has.
 
@@ -342,14 +360,7 @@ async def other_brings_cd(world, person=OTHER):
     return {"clinic": cd.owner, "study": cd.uid, "id": cd.patient_id, "family_name": family_name}
 
 
-@event(
-    HIS_ROW,
-    STRANGER,
-    Allowed(
-        r"\| priors of .*(study: {study} .*possible|report state: {study}|No priors were found)",
-        "patient-matching.md#are-two-patients-one-person",
-    ),
-)
+@event(HIS_ROW, STRANGER, OFFERED)
 async def unidentified_brings_cd(world):
     return await other_brings_cd(world, Person("Unknown^Male", ""))
 
