@@ -140,6 +140,8 @@ def run_comparisons(context: CampaignContext, histories: int, only: Collection[s
                 differences = comparison.differences(name)
             except DoesNotFitError:
                 continue
+            except trio.TrioInternalError:  # as when a signal ends the run
+                raise
             except Exception as error:  # noqa: BLE001 - the run goes on
                 differences = [f"! | fails | {error!r}\n{traceback.format_exc(limit=-4)}"]
             outcome.counts.update({"histories": 1, name: 1, "with differences": bool(differences)})

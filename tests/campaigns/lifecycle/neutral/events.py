@@ -402,7 +402,7 @@ async def other_is_erased(world):
     Allowed(ALL_ANSWERED, "connect-clinics.md#invite-a-clinic"),
     Allowed(
         r"warning: (.* answer only if you look up a patient|withheld {clinic})"
-        r"|warning: Priors were not sought",
+        r"|warning: (Priors were not sought|.*answer only for a named patient)",
         "connect-clinics.md#one-organisation-or-separate-practices",
     ),
 )
