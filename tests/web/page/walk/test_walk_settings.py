@@ -214,7 +214,7 @@ def test_an_ae_is_added_tested_changed_and_removed(clinics, home, page):
     row = partial(filling, "/machines", within=f"tr:has([value={host}])")
     walk(page, "/machines/check", row("/machines/check"))
     walk(page, "/machines/local-ids", row("/machines/local-ids"), second_tab=REFUSED, asks=True)
-    walk(page, "/machines/change", row("/machines/change", {"store": True}), second_tab=REFUSED)
+    walk(page, "/machines/change", row("/machines/change", {"store": False}), second_tab=REFUSED)
     assert local_ids() == [True]
     walk(page, "/machines/remove", row("/machines/remove"), second_tab=REFUSED, asks=True)
     assert local_ids() == []
