@@ -99,6 +99,11 @@ class Clinic(NodeProcess):
         peers = self.get("/v1/peers")["peers"]
         return any(peer["state"] == "linked" and peer["name"] != "Relay" for peer in peers)
 
+    def has_all_copies(self):
+        """Whether holders have confirmed the copies of all its studies."""
+        view = self.get("/v1/copies")
+        return view["studies"] and not (view["owed"] or view["arriving"])
+
     def up(self, *options):
         super().up(*options)
         form = urlencode({"name": "doctor", "password": PASSWORD})

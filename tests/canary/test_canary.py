@@ -64,6 +64,7 @@ class Canary:
         self.may_stay = MAY_STAY
         self.destinations = destinations
         plant(DELETED, north, south)  # before the forwarding rules, which would keep her study
+        wait_until(north.has_all_copies)  # else it would fetch the last copy back from a cache
         north.say("delete", DELETED.study, "--yes")
         if destinations:
             destinations.add_rules(north, lambda: receiver.is_on)
