@@ -170,7 +170,7 @@ def _sign_in(playwright: Playwright, node: NodeProcess, namespace: str) -> Page:
 def _click(page: Page, study_uid: str, press_ms: int = PRESS_MS) -> float:
     """Click on a study in the list; returns the seconds until its first image is drawn."""
     page.goto("/studies")
-    link = page.locator(f'a.patient[href$="/{study_uid}"]')
+    link = page.locator(f'a.patient[href*="/{study_uid}?"]')
     link.wait_for()
     page.wait_for_timeout(LOOK_MS)
     link.click(delay=press_ms, no_wait_after=True)

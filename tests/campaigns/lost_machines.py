@@ -155,7 +155,8 @@ class LostMachines:
                 self._check_unreadable()
         with self._lock:
             before = dict(self._acknowledged)
-        self.clinic.run(*words)
+        done = self.clinic.run(*words, codes=(1,) if encrypted else (0,))  # no key is saved
+        self.outcome.check(done["tally"]["complete"], "a backup is incomplete")
         if encrypted:
             self._check_unreadable()
         return before

@@ -354,7 +354,7 @@ def test_conflicts_shows_both_versions_and_exits_1(node: Served) -> None:
 def test_conflicts_are_settled_by_one_command(node: Served) -> None:
     assert "newer" in node.run("conflicts", STUDY, "--use", "newer").stdout
     assert "2 versions removed" in node.run("conflicts", STUDY, "--remove").stdout
-    assert node.mesh.asked == [("use", STUDY, True), ("remove", STUDY)]
+    assert node.mesh.asked == [("use", STUDY, True, ()), ("remove", STUDY)]
     assert "Give a study" in str(node.run("conflicts", STUDY).exception)
 
 

@@ -106,11 +106,12 @@ async def test_one_series_is_erased_everywhere_and_one_of_two_erasures_stopped(
         assert (held(nord), hidden(nord)) == (2, 0)
 
 
-async def test_an_erased_image_can_be_stored_again_with_other_content(tmp_path):
+async def test_a_faulty_image_can_be_stored_again_with_other_content(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         nord = await mesh.founder()
         await nord.take_in(tmp_path / "in", FILES)
-        await erase(nord, instances=[f"{STUDY}.1.1"])
+        faulty = [f"{STUDY}.1.1"]
+        await nord.service.erasures.erase(STUDY, "faulty", instances=faulty, confirmed=True)
         await nord.take_in(tmp_path / "again", {"1": instance(1, variant=1)})
         await nord.service.erasures.erased_copies.apply()
         assert (held(nord), hidden(nord)) == (3, 1)

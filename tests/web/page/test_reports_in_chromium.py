@@ -64,7 +64,7 @@ def test_a_report_is_written_signed_and_printed(clinics, open_page, study):
     expect(page.locator("figure .edge")).to_have_text(["R", "L", "A", "P"])
 
     owner = open_page(clinics[1], "/studies", role="staff")
-    owner.locator(f"a.reported[href^='{study}']").click()
+    owner.locator(f"a.reported[href*='{study}']").click()
     expect(owner.locator(".signed-report").first).to_contain_text(SIGNER)
     expect(owner.locator("#report-text")).to_be_hidden()
     for action in ("draft", "sign"):

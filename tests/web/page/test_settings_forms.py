@@ -300,6 +300,7 @@ async def test_a_caller_is_not_shown_as_fine_while_its_images_are_refused(browse
     page = (await browser.get("/machines")).body
     assert (page.count(b"image not stored: disk full"), b"Connected." in page) == (2, False)
     callers.note_study("CT1", "192.0.2.7")
+    callers.note_success("CT1", "192.0.2.7", "store")
     assert b"Connected." in (await browser.get("/machines")).body
 
 

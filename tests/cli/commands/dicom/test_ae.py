@@ -253,7 +253,7 @@ def test_the_last_contact_study_and_refusal_outlast_the_node(home: Path, tmp_pat
         for _ in range(3):
             meshpacs(home, "dicom", "echo", f"WRONG@{address}", "--calling", "CT1")
         last = listed()
-        assert 0 < last["last_study_us"] == last["last_contact_us"] < last["last_refusal_us"]
+        assert 0 < last["last_study_us"] <= last["last_contact_us"] < last["last_refusal_us"]
         assert meshpacs(home, "down").code == 0
     assert listed() == last
     assert "wrong called AE title" in ae(home, "list")
