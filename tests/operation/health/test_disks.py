@@ -63,7 +63,7 @@ async def test_a_restore_takes_the_former_folder_of_images_only_if_told_so(tmp_p
             await run(trial, quiet)
         await run(trial, quiet, "")
         assert 'images = ""' in trial.config.read_text()
-        assert len([*trial.archive.glob("hidden/erased/*")]) == 2  # with the manifests
+        assert len([*trial.archive.glob("hidden/erased/*")]) == 3  # with manifests and reading
 
         images = images.rename(tmp_path / "share")
         shutil.rmtree(nord.home.folder)
