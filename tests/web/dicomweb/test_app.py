@@ -206,7 +206,7 @@ async def test_metadata_and_images_have_the_corrected_name(tmp_path):
         async with web_client(node.service, tmp_path) as web:
             await web("store_instances", [first])
             await web("store_instances", [second])
-            await node.service.corrections.use(first.StudyInstanceUID, newer=True)
+            await node.service.corrections.use(str(first.StudyInstanceUID), newer=True)
             (found,) = await web("retrieve_study_metadata", first.StudyInstanceUID)
             assert found["00100010"]["Value"] == [{"Alphabetic": "Neu^Name"}]
             (image,) = await web("retrieve_study", first.StudyInstanceUID)
