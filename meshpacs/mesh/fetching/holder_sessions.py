@@ -212,13 +212,14 @@ class HolderSessions:
         sent = -1
         while True:
             why, may_return = await self._request(holder)
+            now_s = trio.current_time()
             if self.bytes[holder] > sent:
-                until_s = trio.current_time() + self._return_s
+                until_s = now_s + self._return_s
                 pause_s = REDIAL_S.first
                 sent = self.bytes[holder]
             if holder in self.busy:
-                until_s = trio.current_time() + self._return_s
-            if not may_return or trio.current_time() + pause_s > until_s:
+                until_s = now_s + self._return_s
+            if not may_return or now_s + pause_s > until_s:
                 break
             self.awaited[holder] = why
             self._note_change()
