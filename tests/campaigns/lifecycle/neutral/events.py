@@ -76,6 +76,7 @@ ADDED = Allowed(
 HIS_ROW = Allowed(
     r"\| (ours|all unread) \| page \| [\w ]+: {study}\b", "reports.md#find-unread-studies"
 )
+SHARED_ID = r"warning: (.* also ha(s|ve) this Patient ID|Show them)"
 ALL_ANSWERED = r"warning: All \d clinics have answered"
 
 UNKNOWN_MARK = Allowed(
@@ -151,16 +152,21 @@ async def rebuild_index(world):
 @event(
     Allowed(r"^- \w+ \| all unread .*(stored|owner): \S+ {clinic}$", "home.md"),
     Allowed(r"^\+ (?!{clinic} )\w+ \| all unread \| page \| [\w ]+: ({marked}) ", "home.md"),
+    Allowed(r"^- {practice} \| \d+ \| page \| " + SHARED_ID, "home.md"),
 )
 async def restore_backup(world):
-    """A backup has no grants, so a holder lists its copy once the patient is named again."""
+    """A backup has no grants, so a holder lists its copy once the patient is named again.
+
+    Until then, a separate practice does not know that her ID equals that of one of its patients.
+    """
     clinic = world.random.choice(world.running)
     await succeed(clinic, "backup", clinic.backup, "--plain")
     await clinic.stop()
     shutil.rmtree(clinic.home.folder)
     await succeed(clinic, "restore", clinic.backup)
     await _start(world, clinic)
-    return {"clinic": clinic, "marked": _marked(world, clinic)}
+    practice = clinic if world.is_separate else "none"
+    return {"clinic": clinic, "practice": practice, "marked": _marked(world, clinic)}
 
 
 @event(
@@ -336,7 +342,7 @@ def _his(world: NeutralWorld) -> tuple[Clinic, Study]:
 
 
 STRANGER = Allowed(
-    r"\| {id} \| page \| warning: (.* also ha(s|ve) this Patient ID|Show them)"
+    rf"\| {{id}} \| page \| {SHARED_ID}"
     r"|^\+ {clinic} \| {id} .*warning: (?i:.*(from the order|other_name|an alias|under To do))"
     r"|^. {clinic} .*to do: .*{family_name}, ",
     "patient-data.md#whom-a-patient-id-means",
@@ -458,7 +464,9 @@ async def undo_erasure(world):
 
 @event()
 async def undo_wrong_correction(world):
-    study = world.random.choice([s for s in world.studies[:4] if s not in world.corrected])
+    """Not of a restricted patient: moving her study to another ID is refused."""
+    decided = world.corrected | world.restricted
+    study = world.random.choice([s for s in world.studies[:4] if s not in decided])
     correct = "correct {uid} --patient-id 88 --name Falsch^Fritz --yes"
     return await _take_back(world, study, correct, "correct {uid} --undo --yes")
 
