@@ -25,7 +25,7 @@ from tests.cli.served_node import create_home
 
 COMMANDS = [each.name for each in declared_commands()]
 
-HEAVY = ("trio", "rich", "structlog", "pydicom", "nacl", "starlette", "anycorn", "msgspec",
+HEAVY = ("trio", "rich", "structlog", "pydicom", "nacl", "starlette", "h11", "msgspec",
          "http.client", "sqlite3", "asyncio", "json")  # fmt: skip
 
 

@@ -114,8 +114,8 @@ def test_log_records_of_libraries_have_the_same_format_except_pydicom_which_is_s
     stream = io.StringIO()
     set_up_logs("debug", "json", stream)
     set_up_logs("debug", "json", stream)
-    logging.getLogger("anycorn.error").info("unheard")
-    logging.getLogger("anycorn.error").warning("a %s", "word")
+    logging.getLogger("library.error").info("unheard")
+    logging.getLogger("library.error").warning("a %s", "word")
     logging.getLogger("pydicom").error(SECRET)
     lines = [json.loads(line) for line in stream.getvalue().splitlines()]
     assert [(line["event"], line["message"]) for line in lines] == [("library", "a word")]
