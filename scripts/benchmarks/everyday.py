@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from statistics import geometric_mean
+from statistics import geometric_mean, median
 from time import sleep, strftime
 
 import pydicom
@@ -39,7 +39,8 @@ from testbed.series import Series, compressed, small_mr
 
 CT, MR, MAMMOGRAM, CINE, JPEG, JPEG_LS = "CT", "MR", "mammogram", "cine", "JPEG", "JPEG-LS"
 
-MEAN_GOAL = at_least(2)
+OVERALL_GOAL = at_least(2)
+"""For the geometric mean and the median of all rows."""
 
 MBIT, ROUND_TRIP_MS = 100, 50
 """The line of the mesh. No images cross it during a measurement."""
@@ -68,6 +69,8 @@ class Row:
     """How many times as fast as Orthanc the node is to be."""
     note: str = ""
     in_mean: bool = True
+    remains: bool = True
+    """Whether the archive has the study after the action."""
 
 
 DEFLATED = "Orthanc deflates, the node does not"
@@ -86,6 +89,7 @@ READING_ROWS = (
     Row("worklist, 50 of 200 entries", partial(Turn.worklist, entries=WORKLIST_ENTRIES)),
     Row("C-FIND, a study's series", Turn.c_find_series, CT, 100),
     Row("QIDO-RS, a study's series", Turn.qido_series, CT, 100),
+    Row("a viewer's frames, 100 CT on six connections", Turn.viewer_frames, CT, 100, goal=1),
     Row("Python fetch, 100 CT", Turn.python_fetch, CT, 100, note=BY_REST),
     Row("zip, 100 CT", Turn.zip, CT, 100, note=DEFLATED),
     Row("patient export, 100 CT", Turn.export, CT, 100, note=f"{DEFLATED}; the node adds pictures"),
@@ -119,14 +123,15 @@ STORING_ROWS = (
     Row("STOW-RS, a request for each CT image", Turn.stow_singly, CT, 20),
     Row("STOW-RS, 100 CT", Turn.stow, CT, 100, goal=1.3),
     Row("STOW-RS, 150 MR", Turn.stow, MR, 150),
-    Row("the page's upload, 100 CT", Turn.page_upload, CT, 100, goal=1, note=BY_REST),
-    Row("Python store, 100 CT", Turn.python_store, CT, 100, goal=1, note=BY_REST),
+    Row("the page's upload, 100 CT", Turn.page_upload, CT, 100, note=BY_REST),
+    Row("Python store, 100 CT", Turn.python_store, CT, 100, goal=1.2, note=BY_REST),
     Row("meshpacs import, a CD of 200 CT", Turn.command_import, CT, 200, note=BY_REST),
     *(
         Row(f"{name}, a {kind}", action, kind)
         for kind in (MAMMOGRAM, CINE)
         for name, action in (("C-STORE", Turn.c_store), ("STOW-RS", Turn.stow))
     ),
+    Row("deletion of 200 CT", Turn.delete, CT, 200, note=BY_REST, remains=False),
 )
 
 ROWS = (*MESH_ROWS, *READING_ROWS, *STORING_ROWS)
@@ -154,13 +159,15 @@ def bench(context: BenchmarkContext) -> list[Figure]:
 
 
 def summary(ratios: Mapping[Row, Figure]) -> list[Figure]:
-    """The ratios with the worst first, and their geometric mean, whose goal is for all rows."""
+    """The ratios with the worst first, their geometric mean and their median."""
     figures = sorted(ratios.values(), key=lambda figure: figure.median)
     if counted := [figure.median for row, figure in ratios.items() if row.in_mean]:
-        goal = MEAN_GOAL if len(counted) == sum(row.in_mean for row in ROWS) else None
-        mean = geometric_mean(counted)
+        goal = OVERALL_GOAL if len(counted) == sum(row.in_mean for row in ROWS) else None
         how = f"of {len(counted)} rows; Orthanc's time over the node's"
-        figures.append(Figure("geometric mean", "x", tuple(counted), how, goal, of_medians=mean))
+        for name, average in (("geometric mean", geometric_mean), ("median", median)):
+            figures.append(
+                Figure(name, "x", tuple(counted), how, goal, of_medians=average(counted))
+            )
     return figures
 
 
@@ -239,7 +246,7 @@ class _Clinic:
                     with paused(*others), self._turn(row, side, sample, comparison) as turn:
                         settle_system(round(sample.least_bytes / self._images[CT].image_bytes))
                         row.action(turn)
-                        turn.check_stored()
+                        turn.check_stored(sample.count if row.remains else 0)
         return self._ratio(row, sample, comparison)
 
     def _begin(self, row: Row) -> Comparison:

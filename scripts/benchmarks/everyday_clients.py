@@ -19,7 +19,7 @@ import pydicom
 from PIL import Image
 
 import meshpacs
-from benchmarks.measurement import Unmeasurable
+from benchmarks.measurement import Unmeasurable, settle_system, wait_idle
 from benchmarks.web_client import FILES, FRAMES, JSON, Server
 from meshpacs.dataset.uids import EXPLICIT_LITTLE, VERIFICATION
 from meshpacs.dicom.protocol.messages import EchoRequest, StoreRequest
@@ -38,6 +38,9 @@ FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 
 PAGE_AT_ONCE, ORTHANC_AT_ONCE = 2, 4
 """Requests of an upload at the same time: as in upload.js, and with one file each for Orthanc."""
+
+VIEWER_CONNECTIONS = 6
+"""As many as a browser opens to one host with HTTP/1.1."""
 
 THUMBNAIL_SIDE = 200
 
@@ -87,6 +90,12 @@ class Sample:
     def header(self) -> pydicom.Dataset:
         """Of the first image."""
         return pydicom.dcmread(self.files[0], stop_before_pixels=True)
+
+    @property
+    def frame_bytes(self) -> int:
+        """Of one uncompressed frame."""
+        header = self.header
+        return int(header.Rows * header.Columns * header.SamplesPerPixel * header.BitsAllocated / 8)
 
 
 @dataclass(frozen=True)
@@ -186,11 +195,10 @@ class Turn:
         found = self._get(f"/studies?StudyInstanceUID={self.sample.study.uid}", JSON)
         self._expect(len(json.loads(found)), 1)
 
-    def check_stored(self) -> None:
+    def check_stored(self, count: int) -> None:
         """Count the study's images in the archive. This is not timed."""
-        self._expect(
-            len(json.loads(self._get(f"{self._series}/instances", JSON))), self.sample.count
-        )
+        found = self._get(f"/instances?StudyInstanceUID={self.sample.study.uid}", JSON)
+        self._expect(len(json.loads(found or "[]")), count)
 
     def qido_series(self) -> None:
         """List the study's series."""
@@ -220,10 +228,19 @@ class Turn:
 
     def frame(self) -> None:
         """Retrieve the pixels of one frame."""
-        path, header = self._middle_frame, self.sample.header
-        size = header.Rows * header.Columns * header.SamplesPerPixel * header.BitsAllocated // 8
+        path, size = self._middle_frame, self.sample.frame_bytes
         with self.timed:
             self.side.web.get([path], FRAMES, size)
+
+    def viewer_frames(self) -> None:
+        """Retrieve each image's frame in the series' order, on whichever connection is free."""
+        sample, web = self.sample, self.side.web
+        uids = map(sample.study.instance_uid, range(1, sample.count + 1))
+        waiting = iter([f"{self._series}/instances/{uid}/frames/1" for uid in uids])
+        with self.timed, ThreadPoolExecutor(VIEWER_CONNECTIONS) as pool:
+            size = sum(pool.map(lambda _: web.get(waiting, FRAMES), range(VIEWER_CONNECTIONS)))
+        if size < sample.count * sample.frame_bytes:
+            raise Unmeasurable(f"{web.name} has sent only {size} bytes.")
 
     def rendered(self) -> None:
         """Retrieve one frame as a JPEG image of its full size."""
@@ -305,18 +322,33 @@ class Turn:
 
     def python_store(self) -> None:
         """Store a folder from a script."""
-        self._store_folder(lambda node: meshpacs.connect(node.home).store(self.sample.folder))
+        with self.timed:
+            self._store_folder(lambda node: meshpacs.connect(node.home).store(self.sample.folder))
 
     def command_import(self) -> None:
         """Store a folder from a terminal."""
-        self._store_folder(lambda node: node.run("import", str(self.sample.folder)))
+        with self.timed:
+            self._store_folder(lambda node: node.run("import", str(self.sample.folder)))
 
     def _store_folder(self, at_node: Callable[[NodeProcess], object]) -> None:
-        with self.timed, closing(self.side.web.connect()) as connection:
+        with closing(self.side.web.connect()) as connection:
             if self.side.node:
                 at_node(self.side.node)
             else:
                 _post_instances(connection, iter(self.sample.files))
+
+    def delete(self) -> None:
+        """Delete the study, which is stored first."""
+        self._store_folder(lambda node: node.import_files(self.sample.folder))
+        settle_system(self.sample.count)
+        wait_idle(self.side.web.pid)
+        request = {"study_uid": self.sample.study.uid, "confirmed": True, "even_if_last": True}
+        with self.timed, closing(self.side.web.connect()) as connection:
+            if self.side.node:
+                self.side.node.client().post("/v1/delete", request)
+            else:
+                connection.request("DELETE", self._orthanc_path(connection))
+                connection.getresponse().read()
 
     def python_fetch(self) -> None:
         """Read the study's images as data sets of pydicom."""
@@ -331,8 +363,11 @@ class Turn:
 
     def _orthanc_study(self, resource: str) -> bytes:
         with closing(self.side.web.connect()) as connection:
-            found = _send(connection, "/tools/lookup", self.sample.study.uid.encode())
-            return _send(connection, f"{json.loads(found)[0]['Path']}/{resource}")
+            return _send(connection, f"{self._orthanc_path(connection)}/{resource}")
+
+    def _orthanc_path(self, connection: HTTPConnection) -> str:
+        found = _send(connection, "/tools/lookup", self.sample.study.uid.encode())
+        return str(json.loads(found)[0]["Path"])
 
     def _expect(self, found: int, expected: int) -> None:
         if found != expected:
@@ -403,6 +438,6 @@ def _send(
     connection.request("GET" if body is None else "POST", path, body, headers or {})
     response = connection.getresponse()
     content = response.read()
-    if response.status != 200:
+    if response.status not in (200, 204):
         raise Unmeasurable(f"{path} is answered with {response.status}: {content[:200]!r}")
     return content

@@ -3,7 +3,7 @@
 import http.client
 import ssl
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,7 +32,7 @@ class Server:
     token: str = ""
     tls: ssl.SSLContext | None = None
 
-    def get(self, paths: Sequence[str], accept: str, least_bytes: float = 0) -> int:
+    def get(self, paths: Iterable[str], accept: str, least_bytes: float = 0) -> int:
         """Request one path after another on a new connection; returns the size of the answers.
 
         Raises:
@@ -48,7 +48,7 @@ class Server:
                 while count := response.readinto(buffer):
                     size += count
         if size < least_bytes:
-            raise Unmeasurable(f"{self.name} answers {paths[0]} with only {size} bytes.")
+            raise Unmeasurable(f"{self.name} has sent only {size} bytes.")
         return size
 
     def time_first_bytes(self, path: str, accept: str, count: int) -> float:

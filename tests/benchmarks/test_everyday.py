@@ -11,18 +11,18 @@ def summary(ratios):
     return everyday.summary({row: Figure(row.name, "x", (value,), "") for row, value in ratios})
 
 
-def test_the_worst_row_is_first_and_the_mean_leaves_out_the_extra_row():
-    one, other, *_ = everyday.ROWS
+def test_the_worst_row_is_first_and_the_averages_leave_out_the_extra_row():
+    one, other, third, *_ = everyday.ROWS
     (extra,) = (row for row in everyday.ROWS if not row.in_mean)
-    *rows, mean = summary([(one, 8), (extra, 100), (other, 0.5)])
-    assert [row.name for row in rows] == [other.name, one.name, extra.name]
-    assert mean.median == pytest.approx(2)
+    *rows, mean, median = summary([(one, 16), (extra, 100), (other, 0.5), (third, 1)])
+    assert [row.name for row in rows] == [other.name, third.name, one.name, extra.name]
+    assert (mean.median, median.median) == pytest.approx((2, 1))
 
 
-def test_the_mean_has_its_goal_only_with_all_44_rows():
+def test_the_averages_have_their_goal_only_with_all_46_rows():
     ratios = [(row, 1.9) for row in everyday.ROWS]
-    *_, mean = summary(ratios)
-    assert (len(mean.values), mean.met) == (44, False)
+    for average in summary(ratios)[-2:]:
+        assert (len(average.values), average.met) == (46, False)
     assert summary(ratios[1:])[-1].goal is None
 
 
@@ -44,4 +44,4 @@ def test_each_row_is_measured(tmp_path, monkeypatch, rows):
         )
     except NotHere as error:
         pytest.skip(str(error))
-    assert {figure.name for figure in figures} == names | {"geometric mean"}
+    assert {figure.name for figure in figures} == names | {"geometric mean", "median"}
