@@ -163,7 +163,7 @@ class Node:
             for source in sources:
                 upload.send(source)
                 if not isinstance(sources, Collection):  # a generator may rely on its last item
-                    upload.wait_for_answers()
+                    upload.flush()
         if refused := upload.report.refused:
             _, reason = refused[0]
             _warn([f"{plural(len(refused), 'instance')} refused. The first reason: {reason}"])

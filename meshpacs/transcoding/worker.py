@@ -24,6 +24,7 @@ from typing import Any, BinaryIO
 import msgspec
 
 from meshpacs.common import limits
+from meshpacs.common.c_library import tune_allocator
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.limits import DECODER_IDLE_S
 from meshpacs.dataset.character_sets import ESCAPES
@@ -114,6 +115,7 @@ def serve_jobs(
     `imports` are the modules that `run` would import late. Only a process that `reads_data_sets`
     loads the decoders. One that `opens_connections` can open files, too.
     """
+    tune_allocator()
     jobs = sys.stdin.buffer
     answers = os.fdopen(os.dup(1), "wb", ANSWER_BUFFER_BYTES)
     null = os.open(os.devnull, os.O_WRONLY)

@@ -66,12 +66,6 @@ ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "MKL_NUM_THRE
 No memory is then spent on further threads.
 """
 
-KEEP_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(4 << 20), "MALLOC_TRIM_THRESHOLD_": str(32 << 20)}
-"""Environment variables that make glibc reuse the memory of one slice for the next.
-
-Otherwise it would get new pages each time.
-"""
-
 HUGE_PAGES = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1"}
 """Makes glibc ask for huge pages, which saves a mammogram thousands of page faults."""
 
@@ -345,7 +339,7 @@ class DecoderPool:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
-                env={**os.environ, **ONE_THREAD, **KEEP_MEMORY, **HUGE_PAGES},
+                env={**os.environ, **ONE_THREAD, **HUGE_PAGES},
             )
         except OSError as error:
             what = f"No process to decode it could be started: {error.strerror}."

@@ -29,6 +29,7 @@ from meshpacs.archive.index.instance_header import Header, header_of, pack, unpa
 from meshpacs.archive.versions.conflicts import settle
 from meshpacs.archive.writers import instance_writer
 from meshpacs.archive.writers.instance_writer import scan_file
+from meshpacs.common.c_library import start_writeback
 from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import disk_fault, disk_faults, open_private, remove_file, write_all
 from meshpacs.common.errors import PeerFault, Reason, Refused
@@ -359,7 +360,7 @@ class PartialInstance:
         except OSError as error:
             self.close()
             raise disk_fault(error, self._blobs.folder) from error
-        self._blobs.start_writeback(self._file)
+        start_writeback(self._file.fileno())
         return writer.WrittenInstance(
             header, content, self._leaves, offset, self._path, own=False, came_from=self._came_from
         )

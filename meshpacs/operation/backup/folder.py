@@ -41,6 +41,7 @@ from meshpacs.archive.s3.encryption import OVERHEAD, BucketKey, ObjectId, Segmen
 from meshpacs.archive.s3.home_files import S3HomeFiles
 from meshpacs.archive.unreadable import file_fault
 from meshpacs.common import disk
+from meshpacs.common.c_library import start_writeback
 from meshpacs.common.disk import sync_file, sync_folder, write_all, write_durably
 from meshpacs.common.errors import Damaged, LocalFault, MeshError, Refused, Unavailable
 from meshpacs.common.ids import Digest
@@ -613,7 +614,7 @@ def _copy_image(
                 modified_ns = os.fstat(reading.fileno()).st_mtime_ns
             except io.UnsupportedOperation:  # an object of the bucket
                 modified_ns = os.fstat(copy.fileno()).st_mtime_ns
-        target.start_writeback(copy)
+        start_writeback(copy.fileno())
     with suppress(PermissionError):  # on a share the file may belong to another user
         os.utime(path, ns=(modified_ns, modified_ns))
     return path, None
