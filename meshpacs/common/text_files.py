@@ -7,6 +7,7 @@ change names without notice; `guess_text` is for the files that must be read any
 
 import re
 import tomllib
+from contextlib import suppress
 from io import BufferedReader, BytesIO, TextIOWrapper
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -80,19 +81,11 @@ def guess_text(raw: bytes, file: str, legacy: str = "cp1252") -> Guess:
     Raises:
         LocalFault: it is no text file.
     """
-    import logging
-
-    from bs4 import UnicodeDammit  # late, because it takes 0.1 s
-
-    logging.getLogger("bs4.dammit").disabled = True  # it would print what `is_valid` says
     unicode = encoding_of(raw, file)
-    # As `known_definite_encodings`, "utf-16" would be tried without the mark of its byte order.
-    found = UnicodeDammit(raw, user_encodings=[unicode, legacy])
-    is_unicode = found.original_encoding == (found.detector.sniffed_encoding or unicode)
-    is_legacy = not is_unicode and (unicode, found.original_encoding) == ("utf-8", legacy)
-    text = found.unicode_markup or ""
-    is_lossy = found.contains_replacement_characters and bool(text)
-    return Guess(text, is_legacy, is_valid=(is_unicode or is_legacy) and not is_lossy)
+    for encoding in (unicode, legacy) if unicode == "utf-8" else (unicode,):
+        with suppress(UnicodeError):
+            return Guess(raw.decode(encoding), is_legacy=encoding != unicode, is_valid=True)
+    return Guess(raw.decode(encoding, "replace"), is_legacy=False, is_valid=False)
 
 
 def decoded(raw: bytes, file: str) -> str:

@@ -61,9 +61,12 @@ def test_other_bytes_are_read_in_the_legacy_encoding() -> None:
         TEXT.encode("utf-16-le")[:-1],
     ],
 )
-def test_no_third_encoding_is_guessed_and_none_for_damaged_unicode(raw: bytes, caplog) -> None:
+def test_no_third_encoding_is_guessed_and_none_for_damaged_unicode(raw: bytes) -> None:
     assert not guess_text(raw, "f").is_valid
-    assert not [record for record in caplog.records if record.name.startswith("bs4")]
+
+
+def test_a_byte_that_fits_no_encoding_spoils_only_its_own_character() -> None:
+    assert guess_text(b"M\x81ller S\xfcd", "f").text == "M\ufffdller Süd"
 
 
 def test_a_missing_file_and_a_folder_are_refused(tmp_path: Path) -> None:
