@@ -46,7 +46,7 @@ jobs:
       - run: .ci/run ${{ matrix.part }}
 
   newest-python:
-    name: Python 3.14  # the image decoders, which the tests need, have no wheels for 3.15
+    name: Python 3.14  # the pinned numpy, which the tests need, has no wheels for 3.15
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:

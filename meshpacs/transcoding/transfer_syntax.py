@@ -100,17 +100,11 @@ def deflate(data: bytes | bytearray) -> bytes:
 
 # ---------------------------------------------------------------- compressed pixels
 
-MODULES = ("numpy", "imagecodecs", "pylibjpeg", "openjpeg", "rle")
-"""The modules that the extra `meshpacs[pixel]` installs."""
+MODULES = ("numpy", "imagecodecs")
+"""The modules that the extra `meshpacs[pixel]` installs for decoding."""
 
-JPEG_PLUGIN = "meshpacs"
-"""The name under which pydicom knows the plugin in `jpeg_plugin.py`."""
-
-PLUGINS = {
-    syntax: JPEG_PLUGIN if syntax in uids.JPEGS else "pylibjpeg"
-    for syntax in sorted(uids.DECODABLE_SYNTAXES)
-}
-"""The decoder of each transfer syntax. Of pylibjpeg's plugins the GPL one is not used."""
+PLUGIN = "meshpacs"
+"""The name under which pydicom knows the plugin in `decoder_plugin.py`."""
 
 PIXEL_DATA = 0x7FE00010
 
@@ -400,15 +394,14 @@ def frame_decoder(item: "Dataset", source: str) -> tuple["Decoder", dict[str, An
     from pydicom.uid import UID
 
     decoder = get_decoder(UID(source))
-    plugin = PLUGINS.get(source, "")
-    if plugin == JPEG_PLUGIN and plugin not in decoder.available_plugins:
-        decoder.add_plugin(plugin, ("meshpacs.transcoding.jpeg_plugin", "decode_frame"))
+    if decoder.is_encapsulated and PLUGIN not in decoder.available_plugins:
+        decoder.add_plugin(PLUGIN, ("meshpacs.transcoding.decoder_plugin", "decode_frame"))
     lossy_jpeg = source in LOSSY_JPEG
     return decoder, {
         "raw": not lossy_jpeg,
         "as_rgb": lossy_jpeg,
         "correct_unused_bits": False,  # some files have overlays in the bits above Bits Stored
-        "decoding_plugin": plugin,
+        "decoding_plugin": PLUGIN,
         **_follow_stream(item, source),
     }
 

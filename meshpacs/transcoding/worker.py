@@ -52,11 +52,9 @@ NICE = 5
 """The niceness of this process: a lower priority than the node's."""
 
 LATE_IMPORTS = (
-    "meshpacs.transcoding.jpeg_plugin",
+    "meshpacs.transcoding.decoder_plugin",
     "pydicom.encaps",
     "pydicom.filereader",
-    "pydicom.pixels.decoders.pylibjpeg",
-    "pydicom.pixels.decoders.rle",
 )
 """Modules that would otherwise be imported during the first job."""
 

@@ -121,13 +121,13 @@ def compressed(syntax, stream, **facts):
 def grey(bits, is_signed, **facts):
     """The values of an image, and the image in JPEG 2000 with any attributes."""
     import numpy as np
-    import openjpeg
+    from imagecodecs import jpeg2k_encode
 
     lowest, kind = -(is_signed << bits - 1), f"{'ui'[is_signed]}{1 + (bits > 8)}"
     values = np.linspace(lowest, lowest + 2**bits - 1, 64 * 64).astype(kind).reshape(64, 64)
     true = {"BitsStored": bits, "PixelRepresentation": int(is_signed), "Rows": 64, "Columns": 64}
     facts = true | facts
-    stream = openjpeg.encode(values, bits_stored=bits)
+    stream = bytes(jpeg2k_encode(values, codecformat="j2k", bitspersample=bits))
     return values, compressed(
         uid.JPEG2000Lossless, stream, HighBit=facts["BitsStored"] - 1, **facts
     )
@@ -211,10 +211,10 @@ def test_a_signed_value_beyond_the_stored_bits_of_lossless_jpeg_is_named(tmp_pat
 
 def test_planes_and_narrow_samples_follow_the_stream():
     import numpy as np
-    import openjpeg
+    from imagecodecs import jpeg2k_encode
 
     values = np.arange(64 * 64 * 3).astype("u1").reshape(64, 64, 3)
-    stream = openjpeg.encode(values, photometric_interpretation=1, use_mct=True)
+    stream = bytes(jpeg2k_encode(values, codecformat="j2k", mct=True))
     planes = colour("YBR_RCT")
     planes.update({"Rows": 64, "Columns": 64, "PlanarConfiguration": 1})
     planes.file_meta.TransferSyntaxUID, planes.PixelData = (
