@@ -132,6 +132,10 @@ async def test_an_unread_body_is_skipped_and_not_taken_for_a_request(connect):
     assert (await rest(stream)).count(b"end") == 1
 
 
+async def test_bytes_after_the_last_request_do_not_reset_the_connection():
+    assert (await exchange(Response(b"end"), LAST + bytes(UNSENDABLE))).endswith(b"end")
+
+
 async def test_an_unread_body_is_not_awaited_for_ever(mock_clock, connect):
     async def app(scope, receive, send):
         scope["state"][ON_TOKEN]()
