@@ -4,7 +4,8 @@ A study waits for none if a doctor has marked it so, or if all its images were o
 imported. Only the import itself records that. A date alone says nothing, as a modality's clock may
 be wrong, and a rebuilt index has new times of arrival. So a study without a row waits.
 
-The row of a study that is deleted to make room ends with its record (`absent_records.py`).
+A study that is deleted to make room has a row if it is unread then, so that the reading list can
+ask its holders for it. The row of a deleted study ends with its record (`absent_records.py`).
 """
 
 import json
@@ -17,6 +18,7 @@ from meshpacs.archive.index.added_series import is_received
 from meshpacs.archive.index.instance_header import Header
 from meshpacs.archive.index.reported_or_unread import (
     COVERED,
+    HAS_IMAGES,
     IMAGE_COUNT,
     IS_REOPENED,
     IS_REPORTED,
@@ -24,6 +26,7 @@ from meshpacs.archive.index.reported_or_unread import (
 )
 from meshpacs.common.clock import wall_us
 from meshpacs.common.ids import SECOND, NodeId
+from meshpacs.common.limits import MAX_UNREAD_DELETED
 from meshpacs.dataset.attributes import first_text, tag_of
 from meshpacs.dataset.dates import DAY_US, parse_da
 from meshpacs.query.reported_images import NOT_READ, NOTES, PRIOR_DAYS
@@ -47,6 +50,8 @@ NEEDS_REPORT = (
 )
 """SQL: `Row.needs_report` of the study `t`."""
 
+_DECIDED = "CASE WHEN mark NOT NULL THEN mark WHEN is_due THEN 1 WHEN imported_day THEN 0 END"
+"""SQL: `NEEDS_REPORT` as far as a row alone says it."""
 
 _END_MARK = "UPDATE report_needs SET is_due = 1, mark = NULL WHERE (NOT is_due OR mark NOT NULL)"
 
@@ -136,12 +141,30 @@ def save_need(con: sqlite3.Connection, need: ReportNeed) -> None:
     )
 
 
+def keep_if_unread(con: sqlite3.Connection, study_uid: str) -> None:
+    """Give a study that is about to be deleted a row for `unread_absent`, unless it is reported."""
+    con.execute(
+        f"INSERT OR IGNORE INTO report_needs SELECT study_uid, {_ALL_IMAGES}, NULL, 0, NULL"  # noqa: S608
+        f" FROM (SELECT study_uid FROM studies t WHERE study_uid = ? AND {HAS_IMAGES}"
+        f" AND NOT {IS_REPORTED}) n",
+        (study_uid,),
+    )
+
+
+def unread_absent(con: sqlite3.Connection) -> list[str]:
+    """The deleted studies that may wait for a report, the latest arrivals first."""
+    rows = con.execute(
+        f"SELECT study_uid FROM report_needs JOIN absent_now USING (study_uid) WHERE {_DECIDED}"  # noqa: S608
+        " IS NOT 0 GROUP BY study_uid ORDER BY max(arrived_us) DESC LIMIT ?",
+        (MAX_UNREAD_DELETED,),
+    )
+    return [uid for (uid,) in rows]
+
+
 def needs_of_absent(con: sqlite3.Connection, uids: Collection[str]) -> dict[str, bool]:
     """Whether these studies need a report, for the deleted ones whose row decides that."""
     rows = con.execute(
-        "SELECT study_uid,"
-        " CASE WHEN mark NOT NULL THEN mark WHEN is_due THEN 1 WHEN imported_day THEN 0 END"
-        " FROM report_needs JOIN absent_now USING (study_uid)"
+        f"SELECT study_uid, {_DECIDED} FROM report_needs JOIN absent_now USING (study_uid)"  # noqa: S608
         " WHERE study_uid IN (SELECT value FROM json_each(?))",
         (json.dumps(list(uids)),),
     )

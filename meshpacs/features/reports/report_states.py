@@ -47,6 +47,8 @@ class ReportStates(Frozen):
     _drafted: set[str]
     _signed: set[str]
     _absent_owners: AbsentOwners
+    _deleted: set[str]
+    """For the filter *Unread*: own studies that were unread when they were deleted here."""
 
     @classmethod
     async def read(cls, node: NodeService, reports: Reports, wanted: str = "") -> Self:
@@ -55,7 +57,8 @@ class ReportStates(Frozen):
         store = reports.store
         drafted = await store.studies(signed=False)
         signed = await store.studies(signed=True)
-        return cls(node, wanted, store, drafted, signed, reports.absent_owners)
+        deleted = await _unread_deleted(node) if wanted == ReportState.UNREAD else set()
+        return cls(node, wanted, store, drafted, signed, reports.absent_owners, deleted)
 
     @property
     def unlisted_drafts(self) -> set[str]:
@@ -154,19 +157,23 @@ class ReportStates(Frozen):
 
     def narrowed(self, search: TypedSearch, *, ours: bool) -> TypedSearch:
         """A search that lets the holders apply the filter; with `ours`, only for own studies."""
-        own = tuple(OwnQuery(**asdict(query)) for query in search.queries)
-        if self._wanted == ReportState.UNREAD:
-            day = _first_recent_day()
-            asked = own if ours else (*search.queries, *own)
-            unread = (replace(query, reported=False, priors_before=day) for query in asked)
-            return replace(search, queries=tuple(unread))
-        if ours:
-            search = replace(search, queries=own)
 
         def among(uids: set[str], query: Query) -> Query:
             keys = dict(query.keys) | {STUDY_INSTANCE_UID: tuple(sorted(uids)) or NO_STUDY[1]}
             return replace(query, keys=tuple(sorted(keys.items())))
 
+        own = tuple(OwnQuery(**asdict(query)) for query in search.queries)
+        if self._wanted == ReportState.UNREAD:
+            day = _first_recent_day()
+            asked = own if ours else (*search.queries, *own)
+            unread = [replace(query, reported=False, priors_before=day) for query in asked]
+            if self._deleted:  # their holders take the old ones for priors
+                uids = {*self._deleted, *NO_STUDY[1]}  # a single UID would name its patient
+                asked = own if ours else search.queries
+                unread += (replace(among(uids, query), reported=False) for query in asked)
+            return replace(search, queries=tuple(unread))
+        if ours:
+            search = replace(search, queries=own)
         if not self._wanted:
             return search
         if self._wanted == ReportState.DRAFT:
@@ -215,6 +222,12 @@ class ReportStates(Frozen):
             return replace(match, reported=new.reported, has_late_images=new.has_late_images)
 
         return replace(found, matches=tuple(map(renewed, found.matches)))
+
+
+async def _unread_deleted(node: NodeService) -> set[str]:
+    uids = await node.context.executor.read(node.context.archive.unread_absent)
+    restricted = await node.finder.restricted() if uids else ()
+    return {uid for uid in uids if uid not in restricted}
 
 
 def _first_recent_day() -> str:

@@ -132,6 +132,23 @@ async def test_a_deleted_study_needs_no_more_report_than_before(two, tmp_path):
     assert await listed(person) == {"1.1": "unread"}
 
 
+async def test_an_old_unread_study_stays_on_the_reading_list_when_it_is_deleted(two, tmp_path):
+    (nord, sued), person = two, await browser(two[0].service, tmp_path / "web")
+    await send(nord, old("1.2"), old("1.3"), old("1.4"))
+    await imported(nord, tmp_path / "a", old("1.5"))
+    await mark(nord, NeedMark.NOT_NEEDED, "1.3")
+    await nord.service.reports.sign("1.4", "Normal", signer="Eva")
+    for uid in ("1.2", "1.3", "1.4", "1.5"):
+        await sued.fetch(uid)
+        await nord.service.deletion.delete(uid, confirmed=True)
+    assert nord.context.archive.unread_absent() == ["1.2"]
+    for where in ({}, {"where": "ours"}):
+        assert {*await listed(person, "unread", **where)} == {"1.1", "1.2"}
+    await nord.service.reports.sign("1.2", "Normal", signer="Eva")
+    for where in ({}, {"where": "ours"}):
+        assert {*await listed(person, "unread", **where)} == {"1.1"}
+
+
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_the_state_survives_a_new_index_and_a_restore(two, tmp_path, is_restored):
     nord = two[0]

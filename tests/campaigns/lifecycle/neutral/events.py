@@ -171,7 +171,6 @@ async def restore_backup(world):
 
 @event(
     Allowed(r"(stored|owner): \S+ {clinic}$|^\+ .*stored: ", "disks.md#make-room"),
-    Allowed(r"^- {clinic} \| all unread \| page \| [\w ]+: ({old})\b", "disks.md#make-room"),
     Allowed(
         rf"\| ours \| page \| ({ALL_ANSWERED}|warning: Only this clinic)", "disks.md#make-room"
     ),
@@ -181,8 +180,7 @@ async def free_space(world):
     deleted = await succeed(clinic, "delete", "--older-than", "1y", "--yes")
     needs(deleted["studies"] or deleted["waiting"])
     await world.settle(3, 12, 12)
-    old = (study.uid for study in world.studies_at(clinic, *PATIENTS) if study.days_ago > 365)
-    return {"clinic": clinic, "old": "|".join(old)}
+    return {"clinic": clinic}
 
 
 # ---------------------------------------------------------------- copies
