@@ -39,6 +39,7 @@ HOOKS = {
     "is_clock_wrong": "MemberMonitor.is_own_clock_wrong",
     "lacks_confined": "lacks_confined",
     "addendum_waits": "Submissions.addendum_waits",
+    "report_needs": "needs_to_state",
     "asked_about": "Questions.study_uids",
     "serve_viewer": "Viewers.serve",
 }

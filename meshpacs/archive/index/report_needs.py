@@ -22,6 +22,7 @@ from meshpacs.archive.index.reported_or_unread import (
     IMAGE_COUNT,
     IS_REOPENED,
     IS_REPORTED,
+    REOPENED,
     is_to_read,
 )
 from meshpacs.common.clock import wall_us
@@ -169,6 +170,29 @@ def needs_of_absent(con: sqlite3.Connection, uids: Collection[str]) -> dict[str,
         (json.dumps(list(uids)),),
     )
     return {uid: bool(need) for uid, need in rows if need is not None}
+
+
+def needs_unknown_to_holders(con: sqlite3.Connection, owned: str) -> list[tuple[str, int]]:
+    """The own studies whose copies show another status, each with its `HolderSets.needs` value.
+
+    Those that wait come first, and then the newest. An old study needs no report at its holders
+    anyway, and a second owner's images may need one whatever this node says.
+    """
+    first_day = _today() - PRIOR_DAYS
+    rows = con.execute(
+        f"SELECT study_uid, {REOPENED}, {NEEDS_REPORT}, study IN joint_studies FROM studies t"  # noqa: S608
+        " WHERE study_uid IN (SELECT study_uid FROM reopenings UNION SELECT study_uid"
+        "  FROM report_needs CROSS JOIN studies t USING (study_uid) WHERE coalesce(mark, is_due)"
+        f"  OR mark = 0 AND (coalesce(study_date >= ?, 1) OR {COVERED} NOT NULL))"
+        f" AND {owned} AND NOT {IS_REPORTED} ORDER BY study DESC",
+        (first_day,),
+    )
+    needs = (
+        (uid, cause or need)
+        for uid, cause, need, is_joint in rows
+        if need or (need == 0 and not is_joint)
+    )
+    return sorted(needs, key=lambda row: not row[1])
 
 
 def save_imported(con: sqlite3.Connection, need: ReportNeed) -> None:

@@ -4,7 +4,8 @@ Holders say in their rows whether a final report covers a study's images. Drafts
 reports are known only here.
 
 Only the owner knows its doctors' marks, and that a replaced image, an order or a question has
-reopened a study. So another clinic's list follows these only while the owner answers.
+reopened a study. Another clinic's list follows these while the owner answers, and after its clean
+stop as far as `stated_needs.py` says.
 """
 
 from collections import Counter
@@ -23,6 +24,7 @@ from meshpacs.dataset.attributes import (
 )
 from meshpacs.features.reports.absent_owners import Absent, AbsentOwners, absent_among
 from meshpacs.features.reports.reports import Reports
+from meshpacs.features.reports.stated_needs import with_stated_needs
 from meshpacs.features.reports.store import ReportStore
 from meshpacs.features.reports.views import ReportState
 from meshpacs.node.patients.person import study_uid_of
@@ -71,6 +73,7 @@ class ReportStates(Frozen):
         A study that has no report and waits for none is left out. A draft takes precedence over
         an earlier report, so that no addendum is forgotten, but not over new images.
         """
+        matches = with_stated_needs(self._node, matches)
         drafted = self._drafted - await self._with_outdated_drafts(matches)
         states: dict[str, ReportState] = {}
         oldest = _first_recent_day()

@@ -7,6 +7,7 @@ from meshpacs.features.attachments.attachments import Attachments
 from meshpacs.features.reports.archived import ArchivedReports
 from meshpacs.features.reports.needs import ReportNeeds
 from meshpacs.features.reports.reports import Reports
+from meshpacs.features.reports.stated_needs import needs_to_state
 from meshpacs.features.reports.store import ReportStore
 from meshpacs.features.reports.submissions import Submissions, erased_version
 from meshpacs.node.core.home import Home
@@ -28,6 +29,7 @@ def set_up(node: NodeService, attachments: Attachments) -> Reports:
     node.hooks.open_work.append(partial(store.studies, signed=False))
     node.hooks.open_work.append(partial(store.studies, signed=True))
     node.hooks.addendum_waits = submissions.addendum_waits
+    node.hooks.report_needs = partial(needs_to_state, node)
     needs = ReportNeeds(context, node.arrival_gate.orders, node.audit)
     node.hooks.workers += (submissions.worker, needs.worker)
     context.checks.add(

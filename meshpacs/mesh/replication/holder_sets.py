@@ -44,8 +44,12 @@ class Partner(Frozen):
     """The value of the member's `kept` for which the node has all studies."""
 
 
+StatedNeeds = tuple[tuple[bytes, int], ...]
+"""The beginning of a study's digest, with 0 if it needs no report, else 1 or its `Reopening`."""
+
+
 class HolderSets(Frozen):
-    """One statement. It has nothing about patients."""
+    """One statement. It names no patient."""
 
     made_s: int
     """Studies that were received after this time may be left out."""
@@ -58,6 +62,8 @@ class HolderSets(Frozen):
     """Each set as a bit mask of `partners`, with the rounded number of its studies."""
     addendum_waits: OmittedIfNone[bool] = None
     """At a clean stop: whether the node has yet to deliver an addendum to a study's owner."""
+    needs: OmittedIfNone[StatedNeeds] = None
+    """At a clean stop: the node's marked and reopened studies; see `reports/stated_needs.py`."""
 
     def partner(self, node: NodeId) -> Partner | None:
         return next((entry for entry in self.partners if node[:PREFIX_BYTES] == entry.prefix), None)

@@ -28,6 +28,7 @@ from meshpacs.common.patient_id import PatientId
 from meshpacs.common.structs import Frozen, Mutable, field
 from meshpacs.common.workers import Worker
 from meshpacs.dataset.attributes import Record
+from meshpacs.mesh.replication.holder_sets import StatedNeeds
 from meshpacs.node.core.released_studies import NothingReleased, ReleasedStudies
 
 T = TypeVar("T")
@@ -135,6 +136,8 @@ class Hooks(Mutable):
     this clinic alone a study that is not here."""
     addendum_waits: Callable[[], Awaitable[bool]] | None = None
     """Asked for the statement of a clean stop: whether a signed addendum is undelivered."""
+    report_needs: Callable[[], Awaitable[StatedNeeds]] | None = None
+    """Asked for the statement of a clean stop: the marked and the reopened studies."""
 
     # ------------------------------------------------------------ called by features
 

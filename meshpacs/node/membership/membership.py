@@ -463,4 +463,4 @@ class Membership:
 def _as_running(holder_sets: bytes | None) -> bytes | None:
     """A statement of an earlier run without its clean stop, which this start has ended."""
     stated = read_holder_sets(holder_sets)
-    return pack(replace(stated, stopped=False)) if stated else None
+    return pack(replace(stated, stopped=False, needs=None)) if stated else None

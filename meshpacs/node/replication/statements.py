@@ -84,6 +84,8 @@ class Statements(Component):
         )  # fmt: skip
         if stopped and (waits := self._context.hooks.addendum_waits) and await waits():
             new = replace(new, addendum_waits=True)
+        if stopped and (needs := self._context.hooks.report_needs):
+            new = replace(new, needs=await needs() or None)
         old = members.get(self._context.node)
         now_s = trio.current_time()
         is_due = old is None or old.is_outdated_by(new, now_s - self._published_s)

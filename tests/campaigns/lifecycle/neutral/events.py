@@ -81,9 +81,9 @@ ALL_ANSWERED = r"warning: All \d clinics have answered"
 
 UNKNOWN_MARK = Allowed(
     r"report state: ({marked})( Unread)?$|^\+ \w+ \| all unread \| page \| [\w ]+: ({marked}) ",
-    "reports.md#studies-that-need-no-report",
+    "reports.md#while-the-owner-is-off",
 )
-"""Only its owner knows that a study needs no report."""
+"""A separate practice does not state its marks, because every member would get them."""
 
 ABSENT = (
     UNKNOWN_MARK,
@@ -231,7 +231,7 @@ async def export_study(world):
 
 async def _close(world: NeutralWorld, clinic: Clinic) -> Names:
     await clinic.stop()
-    return {"clinic": clinic, "marked": _marked(world, clinic)}
+    return {"clinic": clinic, "marked": _marked(world, clinic) if world.is_separate else "none"}
 
 
 @event(*ABSENT, seen_at_s=NIGHT_S)
