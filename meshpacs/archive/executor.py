@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar, TypeVarTuple
+from typing import TypeVar, TypeVarTuple, cast
 
 import trio
 
@@ -18,6 +18,7 @@ from meshpacs.archive.context import CorrectionPolicy
 from meshpacs.archive.files.folder_id import ArchiveMissing, FolderId
 from meshpacs.archive.index.interruption import CURRENT, Interruption
 from meshpacs.archive.index.search import Page, Position
+from meshpacs.common.cache import Cache
 from meshpacs.common.errors import Unavailable
 from meshpacs.common.ids import NodeId
 from meshpacs.common.logger import log
@@ -45,6 +46,9 @@ STORE_THREADS = 8
 PAUSE = 3.0
 """Pause after each step of a check, as a multiple of its duration: it uses a quarter of a core."""
 
+CACHED_READS, CACHED_S = 256, 60.0
+"""The number of results that `read_cached` keeps, and for how many seconds."""
+
 CLOSE_S = 1.5
 """Seconds that running reads are given to finish when the archive is closed."""
 
@@ -63,6 +67,7 @@ class ArchiveExecutor:
         self._writes = trio.CapacityLimiter(WRITES)
         self._store_threads = trio.CapacityLimiter(STORE_THREADS)
         self._disk_checks = trio.CapacityLimiter(1)
+        self._results = Cache[object](CACHED_READS, CACHED_S, lambda: archive.transactions)
 
     @classmethod
     async def open(
@@ -193,6 +198,18 @@ class ArchiveExecutor:
         return await trio.to_thread.run_sync(
             work, *arguments, limiter=self._reads, abandon_on_cancel=True
         )
+
+    async def read_cached(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        """Like `read`, but without a thread if the index is unchanged since the same call.
+
+        The result must be small and immutable, and follow from the index alone.
+        """
+        begun, ended = self.archive.transactions
+        if (result := self._results.get((work, arguments))) is None:
+            result = await self.read(work, *arguments)
+            if begun == ended:  # an open transaction commits before the stamp changes
+                self._results.add((work, arguments), result, 1, (begun, ended))
+        return cast("T", result)
 
     async def stream(self, work: Callable[[], T]) -> T:
         """Like `read`, but for work that also briefly sends data.

@@ -1,5 +1,6 @@
 """Limits and cancellation of worker threads, and closing the archive."""
 
+import itertools
 import threading
 from pathlib import Path
 
@@ -129,4 +130,20 @@ async def test_repairs_are_logged_at_the_start(tmp_path: Path) -> None:
     with structlog.testing.capture_logs() as logs:
         executor = await ArchiveExecutor.open(folder, "ISO_IR 100")
     assert [line["event"] for line in logs] == ["archive_repaired"]
+    await executor.close()
+
+
+async def test_a_cached_read_is_repeated_after_any_transaction(executor: ArchiveExecutor) -> None:
+    archive, reads = executor.archive, itertools.count()
+
+    def read_in_loop() -> int:
+        return trio.from_thread.run(executor.read_cached, next, reads)
+
+    assert [await executor.read_cached(next, reads) for _ in range(2)] == [0, 0]
+    await executor.write(archive.keep_boot, ANNA, 1)
+    assert [await executor.read_cached(next, reads) for _ in range(2)] == [1, 1]
+    during = await executor.write(
+        archive._storage.index.write, lambda _: [read_in_loop(), read_in_loop()]
+    )
+    assert during == [2, 3], "an open transaction may commit at any moment"
     await executor.close()

@@ -129,9 +129,14 @@ async def measure(folder, meter, studies):
                 await receiver.write(memoryview(data_set(next(images))))
                 await receiver.commit()
 
-        frame = f"/{study.uid}/series/{study.series_uid}/instances/{study.instance_uid(1)}/frames/1"
+        image = f"/{study.uid}/series/{study.series_uid}/instances/{study.instance_uid(1)}"
         works = {name: partial(get, asker, f"?{keys}") for name, keys in SEARCHES.items()}
-        works |= {"a frame": partial(get, holder, frame), "a C-STORE": store}
+        works |= {
+            "a frame": partial(get, holder, f"{image}/frames/1"),
+            "an image": partial(get, holder, image),
+            "the metadata of an image": partial(get, holder, f"{image}/metadata"),
+            "a C-STORE": store,
+        }
         return {name: await meter.cost((asker, holder), work) for name, work in works.items()}
 
 

@@ -20,9 +20,11 @@ from meshpacs.common.ids import Digest, Micros
 from meshpacs.common.instances import Content, InstanceEntry, StudyState, study_root
 from meshpacs.common.structs import Frozen
 from meshpacs.common.tally import NotDone
-from meshpacs.dataset.attributes import Record
+from meshpacs.dataset.attributes import Record, first_text
 from meshpacs.dataset.dates import DAY_US
+from meshpacs.dataset.irregular_values import integer_in
 from meshpacs.query.mixed_studies import to_values
+from meshpacs.query.order import INSTANCE_NUMBER
 from meshpacs.query.query import PatientValues
 
 STATES_KEPT = 65_536
@@ -165,6 +167,20 @@ def entries(
         (study_uid, since_us, series_uid, until_us),
     ).fetchall()
     return tuple(sorted(map(InstanceEntry._make, rows)))
+
+
+def series_in_order(
+    con: sqlite3.Connection, study_uid: str, series_uid: str
+) -> list[InstanceEntry]:
+    """The visible instances of a series by Instance Number, as viewers show them."""
+    rows = con.execute(
+        "SELECT sop_uid, instances.record FROM studies JOIN series USING (study)"
+        " JOIN instances USING (series) WHERE study_uid = ? AND series_uid = ?",
+        (study_uid, series_uid),
+    )
+    numbers = {uid: integer_in(first_text(unpack(row), INSTANCE_NUMBER)) for uid, row in rows}
+    found = entries(con, study_uid, series_uid=series_uid)
+    return sorted(found, key=lambda entry: numbers[entry.sop_uid] or 0)
 
 
 def arrivals(con: sqlite3.Connection, study_uid: str) -> list[InstanceArrival]:

@@ -13,18 +13,14 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    asynccontextmanager,
-    contextmanager,
-)
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from operator import contains
 from pathlib import Path
 from typing import NamedTuple
 
+from meshpacs.archive.archive import Archive
 from meshpacs.archive.contents import Contents, ReadLeaf
 from meshpacs.archive.executor import ArchiveExecutor
 from meshpacs.archive.export import export_study, pack_study
@@ -32,6 +28,8 @@ from meshpacs.archive.index.stored_corrections import Correction, Originals, wit
 from meshpacs.archive.metadata import SeriesMetadata
 from meshpacs.common.acting_user import ActingUser
 from meshpacs.common.any_of import AnyOf
+from meshpacs.common.disk import filled_bytes
+from meshpacs.common.errors import MeshError
 from meshpacs.common.fetch_results import NoHolderFound
 from meshpacs.common.ids import Digest, NodeId, short
 from meshpacs.common.instances import InstanceEntry
@@ -43,7 +41,8 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.node.audit.audit_log import MATCHED, SENT_TO, AuditLog
 from meshpacs.node.audit.messages import Event
 from meshpacs.node.outgoing.data_set import DataSet, Leaf, data_set_of, in_memory, needs_padding
-from meshpacs.node.outgoing.frames import InstanceFrames, open_frames
+from meshpacs.node.outgoing.frames import InstanceFrames, frames_in_memory, open_frames
+from meshpacs.node.outgoing.frames_ahead import FramesAhead
 from meshpacs.node.readers.access import ReadAccess
 from meshpacs.node.readers.activity import MemberActivity
 from meshpacs.query.mixed_studies import patient_of
@@ -321,6 +320,18 @@ def _is_no_reader(to: Recipient) -> bool:
     return isinstance(to, CopyHolder) or (isinstance(to, LocalUser | OtherMember) and to.upkeep)
 
 
+class _Identity(NamedTuple):
+    """Whose study it is. Most retrievals need both values, which one thread switch reads."""
+
+    correction: Correction
+    patients: frozenset[Demographics]
+
+
+def _read_identity(archive: Archive, study_uid: str) -> _Identity:
+    correction = archive.corrections.applied(study_uid)
+    return _Identity(correction, frozenset(archive.patients_in_study(study_uid)))
+
+
 class OpenStudy:
     """A study that has passed the gate. Its synchronous methods are for worker threads.
 
@@ -350,17 +361,22 @@ class OpenStudy:
         self.rows: Collection[Row] = ()
         """The holders' rows for the study, which name its patient while it is not here."""
         self._issuers: Sequence[Label] = ()
+        self.frames_ahead: FramesAhead | None = None
+        """Set if a viewer requests one instance after another."""
 
     def entries(self) -> tuple[InstanceEntry, ...]:
         """The instances that are here, and that the recipient may get."""
         return self.part or self._executor.archive.study_entries(self.uid)
 
-    def patients(self) -> set[Demographics]:
+    async def patients(self) -> set[Demographics]:
         """The corrected patients of `entries`."""
-        archive = self._executor.archive
         if self.part is None:
-            return archive.patients_in_study(self.uid)
-        return {patient_of(record) for record, _ in archive.group_by_patient(self.part)}
+            return set((await self._identity()).patients)
+        groups = await self._executor.read(self._executor.archive.group_by_patient, self.part)
+        return {patient_of(record) for record, _ in groups}
+
+    async def _identity(self) -> _Identity:
+        return await self._executor.read_cached(_read_identity, self._executor.archive, self.uid)
 
     def program_results(self, entries: Sequence[InstanceEntry]) -> list[InstanceEntry]:
         """Those of the instances that are a program's results, and not reports."""
@@ -387,7 +403,7 @@ class OpenStudy:
     async def correction(self) -> Correction:
         """The study's correction. It is read at its first use, as a fetch may still bring it."""
         if self._correction is None:
-            self._correction = await self._executor.read(self._read_correction)
+            self._correction = (await self._identity()).correction
         return self._correction
 
     async def has_former_patient(self) -> bool:
@@ -416,7 +432,7 @@ class OpenStudy:
         """Whether any of these instances has got other values since the correction's first use."""
         if (used := self._correction) is None:
             return False
-        present = await self._executor.read(self._read_correction)
+        present = (await self._identity()).correction
         return used != present and await self._executor.read(
             self._contents.differ, entries, used, present
         )
@@ -498,12 +514,36 @@ class OpenStudy:
 
     # ------------------------------------------------------------ as stored
 
-    def frames(
+    @asynccontextmanager
+    async def frames(
         self, entry: InstanceEntry, *, to_render: bool = False
-    ) -> AbstractAsyncContextManager[InstanceFrames]:
-        return open_frames(
+    ) -> AsyncIterator[InstanceFrames]:
+        """The frames of an instance; see `open_frames`."""
+        ahead = self.frames_ahead if self.is_in_files and not to_render else None
+        if ahead is not None and (frames := await ahead.take(entry, self._read_images)) is not None:
+            yield frames
+            return
+        async with open_frames(
             self._executor, self._transcoder, entry, self.reader(entry), to_render=to_render
-        )
+        ) as frames:
+            yield frames
+
+    async def _read_images(
+        self, entries: Sequence[InstanceEntry]
+    ) -> dict[InstanceEntry, InstanceFrames | MeshError]:
+        """Read instances that each fit in memory, up to the first fault."""
+        read = self.leaf_reader([(entry, 0) for entry in entries])
+
+        def work() -> Iterator[tuple[InstanceEntry, InstanceFrames | MeshError]]:
+            for entry in entries:
+                try:
+                    data = filled_bytes(entry.size_bytes, partial(read, entry, 0))
+                    yield entry, frames_in_memory(self._executor, self._transcoder, entry, data)
+                except MeshError as fault:
+                    yield entry, fault
+                    return
+
+        return await self._executor.read(lambda: dict(work()))
 
     def reader(self, entry: InstanceEntry) -> Read:
         """A function that reads any part of an instance: for pixels and other bulk data."""

@@ -58,17 +58,18 @@ class LocalStudies(Component):
     """Waits while instances of a study are being hidden or deleted."""
 
     def __post_init__(self) -> None:
-        self._studies = Cache[LocalStudy](limits.MAX_VIEWED_ENTRIES, CACHED_S, self._stamp)
+        self._studies = Cache[LocalStudy](limits.MAX_VIEWED_ENTRIES, CACHED_S, self.stamp)
         self._added_series = Cache[frozenset[str]](MAX_COMPARED, COMPARED_S, unchanging)
         """By the roots here and at a holder, the series of which the holder has other instances."""
 
-    def _stamp(self) -> object:
+    def stamp(self) -> object:
+        """Changes with the index, and with each decision about a patient or a study."""
         return self._context.archive.transactions, self._context.revision.now()
 
     async def get(self, study_uid: str) -> LocalStudy:
         """The study as it is now; without instances if it is not here."""
         await self._wait_unblocked(study_uid)
-        stamp = self._stamp()
+        stamp = self.stamp()
         begun, ended = self._context.archive.transactions
         if (study := self._studies.get(study_uid)) is None:
             study = await self._context.executor.read(self._read, study_uid)

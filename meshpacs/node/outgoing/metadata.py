@@ -24,6 +24,7 @@ from meshpacs.mesh.fetching.selection import Selection
 from meshpacs.mesh.transport.link import Link
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.core.member_requests import NoAnswer, ask_members
+from meshpacs.node.outgoing.entry_cache import EntryCache
 from meshpacs.node.outgoing.gate import OpenStudy
 from meshpacs.node.outgoing.late_series_checks import HolderChecks
 from meshpacs.node.outgoing.local_studies import LocalStudies
@@ -106,6 +107,7 @@ class MetadataFinder(Component):
     _checks: HolderChecks
     _fetcher: FetchManager
     """Gets the images from holders that send no metadata."""
+    _entry_cache: EntryCache
 
     async def find(
         self,
@@ -181,11 +183,10 @@ class MetadataFinder(Component):
 
     async def _own(self, selection: Selection) -> tuple[InstanceEntry, ...]:
         """The selected images that are here."""
-        archive = self._context.archive
-        study = selection.study_uid
-        some = partial(archive.entries_of, study, selection.instances)
+        if selection.instances:
+            return selection.of(await self._entry_cache.entries(selection))
         (series,) = selection.series if len(selection.series) == 1 else ("",)
-        read = some if selection.instances else partial(archive.study_entries, study, series)
+        read = partial(self._context.archive.study_entries, selection.study_uid, series)
         return selection.of(await self._context.executor.read(read))
 
     async def _holdings(self, study_uid: str, holders: Sequence[NodeId]) -> Holdings:

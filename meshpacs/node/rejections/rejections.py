@@ -118,7 +118,7 @@ class Rejections:
     async def wait_applied(self, study_uid: str) -> None:
         """Wait until the rejection notes about a study are applied to what has arrived."""
         if self._changes.are_pending:
-            new = await self._context.executor.read(self._context.archive.new_key_objects)
+            new = await self._context.executor.read_cached(self._context.archive.new_key_objects)
             notes: list[KeyObject | _Rejection] = [*new, *self._known.values()]
             inherited = self._erasures.inherited(study_uid, self._context.node)
             if inherited or any(note.study_uid == study_uid for note in notes):

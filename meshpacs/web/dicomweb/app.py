@@ -49,6 +49,7 @@ from meshpacs.web.error_responses import ErrorHandler
 STUDY = "/studies/{study}"
 SERIES = f"{STUDY}/series/{{series}}"
 INSTANCE = f"{SERIES}/instances/{{instance}}"
+FRAMES = f"{INSTANCE}/frames/{{frames}}"
 
 
 def dicomweb_app(node: WholeNode, callers: Callers) -> ASGIApp:
@@ -63,7 +64,7 @@ def dicomweb_app(node: WholeNode, callers: Callers) -> ASGIApp:
         for operation in table
     ]
     # Routes are tried in turn, and viewers request thousands of single instances.
-    routes.sort(key=lambda route: not route.path.startswith(ROOT + INSTANCE))
+    routes.sort(key=lambda route: (route.path != ROOT + FRAMES, ROOT + INSTANCE not in route.path))
     events = WebSocketRoute(ROOT + EVENTS, partial(send_events, node))
     app = Starlette(routes=[*routes, events], exception_handlers={HTTPException: _no_such_route})
     app.state.kept_searches = PageCache(node.revision.now)
@@ -141,7 +142,7 @@ def _picture_operations() -> Iterator[Operation]:
         ("Study", STUDY, parts),
         ("Series", SERIES, parts),
         ("Instance", INSTANCE, one),
-        ("Frames", f"{INSTANCE}/frames/{{frames}}", one),
+        ("Frames", FRAMES, one),
     ):
         yield Operation(
             f"RetrieveRendered{of}", "GET", f"{path}/rendered", "Retrieve pictures.",
@@ -184,7 +185,7 @@ def _operations(*, ups: bool = True) -> Iterator[Operation]:
         )  # fmt: skip
     yield from _picture_operations()
     yield Operation(
-        "RetrieveFrames", "GET", f"{INSTANCE}/frames/{{frames}}",
+        "RetrieveFrames", "GET", FRAMES,
         "Retrieve frames, given by their numbers with commas.", retrieve_frames,
         returns=(f'multipart/related; type="{OCTETS}"', OCTETS, *sorted(set(MEDIA_TYPES.values()))),
         statuses=(200, 206, 404, 416),

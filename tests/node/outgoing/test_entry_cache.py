@@ -18,7 +18,7 @@ def site(tmp_path):
     async def read(work, *arguments):
         site.reads += 1
         result = work(*arguments)
-        if work == archive.study_entries:
+        if work == archive.series_in_order:
             await site.meanwhile()
         return result
 

@@ -212,7 +212,7 @@ class Filing(Component):
             self._decisions.is_probably_same(study.patient, patient) for patient in received
         ):
             return True
-        return self._node.patients.is_mixed(await self._context.executor.read(opened.patients))
+        return self._node.patients.is_mixed(await opened.patients())
 
     async def reason_to_wait(
         self, study: OwnStudy, orders: Sequence[OrderReference], *, is_signed_here: bool

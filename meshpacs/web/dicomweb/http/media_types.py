@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 
 from starlette.requests import Request
 
@@ -27,7 +28,7 @@ def accepted_media(request: Request) -> tuple[MediaRange, ...]:
     The query parameter `accept` replaces the header, for clients that cannot set it (PS3.18 8.3.3).
     """
     text = request.query_params.get("accept") or ", ".join(request.headers.getlist("accept"))
-    return parse_accept(text) or (MediaRange("*/*", {}),)
+    return _parse_repeated(text) or (MediaRange("*/*", {}),)
 
 
 def parse_accept(text: str) -> tuple[MediaRange, ...]:
@@ -47,6 +48,10 @@ def parse_accept(text: str) -> tuple[MediaRange, ...]:
         elif part != ";" and part.strip():
             parts.append(part.strip())
     return tuple(media for _, media in sorted(ranges, key=lambda pair: -pair[0]))
+
+
+_parse_repeated = lru_cache(maxsize=16)(parse_accept)
+"""A viewer sends the same header with each image."""
 
 
 def _parameter(text: str) -> tuple[str, str]:
