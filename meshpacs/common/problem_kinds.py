@@ -51,6 +51,15 @@ class ProblemKind(IntEnum):
     MODALITY = 38
 
 
+WAITING_KINDS = (
+    ProblemKind.DECISIONS,
+    ProblemKind.HANDOVER,
+    ProblemKind.MIGRATION,
+    ProblemKind.REPORTS,
+    ProblemKind.RESTORE,
+)
+"""The problems that wait for an administrator's decision, and not for a repair."""
+
 SHARED_KINDS = frozenset((ProblemKind.SPLIT, ProblemKind.ROSTER, ProblemKind.HANDOVER))
 """Problems of the whole mesh, which many clinics report at once."""
 

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from math import inf
 from typing import NamedTuple
 
 import trio
@@ -9,7 +10,7 @@ import trio
 from meshpacs.common import workers
 from meshpacs.common.ids import SECOND, Micros
 from meshpacs.common.phrases import joined, phrase
-from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
+from meshpacs.common.problem_kinds import WAITING_KINDS, ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
 
 CHECK_S = 2.0
@@ -33,6 +34,8 @@ class HealthChecks:
 
     def __init__(self) -> None:
         self._entries: list[_Entry] = []
+        self._last: dict[_Entry, tuple[float, list[Problem]]] = {}
+        """When each check has last ended, in trio's clock, and its problems."""
         self._logged: set[str] = set()
         """The bugs in checks that have already been logged."""
 
@@ -56,17 +59,33 @@ class HealthChecks:
         at = len(listed) if before is None else listed.index(before)
         self._entries[at:at] = (_Entry(check, in_thread, limit_s, kind) for check in checks)
 
-    async def run(self, kinds: ProblemKinds | None = None) -> list[Problem]:
+    def forget(self) -> None:
+        """Use no earlier result again, even of a check that is still running."""
+        self._last = {}
+
+    async def run(
+        self, kinds: ProblemKinds | None = None, *, valid_s: float = 0, only_waiting: bool = False
+    ) -> list[Problem]:
         """Run the checks concurrently; return their problems in the list's order.
+
+        A result that is younger than `valid_s` is used again, except for the `WAITING_KINDS`.
 
         A check that meets a failing or hanging disk reports nothing, as the report already has the
         disk's state.
         """
+        kinds = kinds or ProblemKinds()
         found: list[list[Problem]] = []
         async with trio.open_nursery() as nursery:
             for entry in self._entries:
-                found.append([])
-                nursery.start_soon(self._run_check, entry, found[-1], kinds or ProblemKinds())
+                is_waiting = entry.kind in WAITING_KINDS
+                if only_waiting and not is_waiting:
+                    continue
+                ended_s, last = self._last.get(entry, (-inf, []))
+                if not is_waiting and trio.current_time() - ended_s < valid_s:
+                    found.append(kinds.mark(entry.kind, last))
+                else:
+                    found.append([])
+                    nursery.start_soon(self._run_check, entry, found[-1], kinds)
         return [problem for problems in found for problem in problems]
 
     async def _run_check(self, entry: _Entry, found: list[Problem], kinds: ProblemKinds) -> None:
@@ -74,6 +93,7 @@ class HealthChecks:
             result = entry.check()
             return result if isinstance(result, Awaitable) else list(result)
 
+        last = self._last
         try:
             with trio.move_on_after(entry.limit_s):
                 if entry.in_thread:
@@ -81,7 +101,7 @@ class HealthChecks:
                 else:
                     result = call()
                 found += result if isinstance(result, list) else await result
-                kinds.mark(entry.kind, found)
+                last[entry] = trio.current_time(), kinds.mark(entry.kind, found)
         except Exception as error:  # noqa: BLE001 - the other checks must still be reported
             if isinstance(bug := workers.fault_of(error), workers.Bug):
                 what = "A health check has failed. {cause}"

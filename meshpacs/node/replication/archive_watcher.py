@@ -142,11 +142,7 @@ class ArchiveWatcher:
             return await self._look(at_once=at_once)
 
     async def _look(self, *, at_once: bool) -> bool:
-        archive = self._executor.archive
-        if not self._is_resumed:
-            changed, row = await self._store.call(self._store.fact, POSITION, (0, 0))
-            self._changes.seek(archive.position_after_open((changed, row)))
-            self._is_resumed = True
+        await self._resume()
         await self._changes.poll(CHANGING - len(self._changing))
         now_s = self._polled_s = trio.current_time()
 
@@ -157,6 +153,18 @@ class ArchiveWatcher:
         for at in range(0, len(quiet), BATCH):
             await self._note(quiet[at : at + BATCH])
         return bool(quiet)
+
+    async def _resume(self) -> None:
+        if not self._is_resumed:
+            changed, row = await self._store.call(self._store.fact, POSITION, (0, 0))
+            if not self._is_resumed:  # by another task
+                self._changes.seek(self._executor.archive.position_after_open((changed, row)))
+                self._is_resumed = True
+
+    async def backlog(self) -> int:
+        """The number of `unrecorded` studies. The count ends at some thousands."""
+        await self._resume()
+        return len(await self.unrecorded())
 
     async def _note_changing(self, changed: Changed) -> None:
         now_s = trio.current_time()
@@ -202,7 +210,18 @@ class ArchiveWatcher:
             uids |= dict.fromkeys(await self._changes.peek(BATCH + 1))
         if not uids:
             return False
-        studies = await self._executor.read(lambda: self._read(list(uids)[:BATCH]))
+        first = list(uids)[:BATCH]
+        unknown = await store.do(lambda _: [uid for uid in first if not store.knows(uid)])
+
+        def read() -> tuple[bool, list[_StudyNow]]:
+            """New studies are not read, since one that is own gives the answer."""
+            restricted = self._rules.restricted()
+            new = [uid for uid in unknown if uid not in restricted]
+            here = set(new).difference(self._executor.archive.absent_studies(new))
+            others = [uid for uid in first if uid not in new]
+            return any(map(self._ownership.looks_after, here)), self._read(others)
+
+        has_new, studies = await self._executor.read(read)
         now_s = self._clock.wall_s()
 
         def waits(now: _StudyNow) -> bool:
@@ -215,7 +234,7 @@ class ArchiveWatcher:
             return False
 
         own = [row for row in studies if row.own and row.study.instances]
-        return any(await store.do(lambda _: list(map(waits, own)))) or len(uids) > BATCH
+        return any(await store.do(lambda _: list(map(waits, own)))) or has_new or len(uids) > BATCH
 
     async def _note(self, uids: Sequence[str]) -> None:
         studies = await self._executor.read(self._read, uids)

@@ -16,6 +16,12 @@ from meshpacs.node.replication.statements import Statements
 STATE_S = 3.0
 """Seconds for recording the last studies and making the statement. Without it, there is a gap."""
 
+CHECKED_S = 1.5
+"""Seconds that a stop waits for the check of the archive that follows a start."""
+
+MOST_UNRECORDED = 500
+"""Studies that a stop records, in about a second. More would not get their copies anyway."""
+
 
 class CleanStop(Component):
     _context: NodeContext
@@ -26,6 +32,8 @@ class CleanStop(Component):
     def __post_init__(self) -> None:
         self._ended = trio.Event()
         self._uncopied: int | None = None
+        self._is_behind = False
+        """Whether a statement would have to wait for background work. Then none is made."""
 
     async def run(self) -> None:
         """State, finish the copies, and state again. The node must receive no more studies.
@@ -35,6 +43,7 @@ class CleanStop(Component):
         if (parts := self._copies.parts) is not None:
             with trio.move_on_after(FINISH_COPIES_S), suppress(MeshError):  # a failing disk
                 await parts.contacts.publish_hours()  # an absence may just have been announced
+                self._is_behind = await self._has_background_work(parts)
                 # A disk that is only slow gets all the time: the statement comes before any copy.
                 is_readable = parts.watcher.compared.is_set()
                 await self._state(parts, FINISH_COPIES_S if is_readable else STATE_S)
@@ -53,6 +62,17 @@ class CleanStop(Component):
             log.warning("stopping_without_copies", studies=self._uncopied)
         self._ended.set()
 
+    async def _has_background_work(self, parts: ReplicationParts) -> bool:
+        archive = self._context.archive
+        with trio.move_on_after(CHECKED_S), suppress(MeshError):  # a failing disk
+            while not archive.is_checked:
+                await trio.sleep(CHECKED_S / 30)
+            if await parts.watcher.backlog() > MOST_UNRECORDED:
+                return True
+            if not parts.watcher.compared.is_set():
+                await parts.watcher.keep_up()  # sooner than its worker
+        return not archive.is_checked
+
     async def uncopied(self) -> int | None:
         """Wait for the end of `run`; return the number of studies without a copy, if known."""
         with trio.move_on_after(FINISH_COPIES_S + STATE_S + 1):
@@ -65,8 +85,9 @@ class CleanStop(Component):
             return 0
         store = parts.store
         links_with = self._context.connections.links_with
-        with trio.move_on_after(STATE_S):  # a failing disk must not hold up the stop
-            await parts.watcher.record_all()
+        if not self._is_behind:
+            with trio.move_on_after(STATE_S):  # a failing disk must not hold up the stop
+                await parts.watcher.record_all()
         while await store.call(store.uncopied) and parts.contacts.online():
             await parts.offers.worker.catch_up()
             if not any(map(links_with, await store.call(store.copying))):
@@ -75,9 +96,11 @@ class CleanStop(Component):
 
     async def _state(self, parts: ReplicationParts, within_s: float) -> None:
         """Record all acknowledged instances, and publish the statement of a stopped node."""
-        with trio.move_on_after(within_s), suppress(MeshError):  # a failing disk
-            await parts.watcher.record_all()
-            self._uncopied = await parts.store.call(parts.store.uncopied)
-            await self._statements.publish(parts.store, self._context.clock.wall_s(), stopped=True)
-            return
+        if not self._is_behind:
+            with trio.move_on_after(within_s), suppress(MeshError):  # a failing disk
+                await parts.watcher.record_all()
+                self._uncopied = await parts.store.call(parts.store.uncopied)
+                now_s = self._context.clock.wall_s()
+                await self._statements.publish(parts.store, now_s, stopped=True)
+                return
         log.warning("stop_not_stated")

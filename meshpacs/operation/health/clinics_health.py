@@ -73,12 +73,15 @@ class ClinicsHealth(Component):
         )
         self._context.requests.serve_opened(HealthReport, self._receive)
 
-    async def ask(self, wait_s: float = ASK_S) -> ClinicsView:
-        """Assess this node, and ask all members. Those slower than `wait_s` are shown as silent."""
+    async def ask(self, wait_s: float = ASK_S, valid_s: float = 0) -> ClinicsView:
+        """Assess this node, and ask all members. Those slower than `wait_s` are shown as silent.
+
+        An assessment that is younger than `valid_s` is used again.
+        """
         seen = await self._monitor.observe()
         nodes = sorted(seen, key=lambda node: seen[node].condition in ABSENT)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._sharing.own_report, wait_s, 0)
+            nursery.start_soon(self._sharing.own_report, wait_s, valid_s)
             silent = await self._ask(nodes, wait_s)
         for node in silent:
             self._due_s.pop(node, None)  # the worker waits longer

@@ -17,7 +17,7 @@ from meshpacs.common.errors import MeshError
 from meshpacs.common.ids import SECOND, Micros, NodeId
 from meshpacs.common.limits import MAX_PROBLEM_CODES
 from meshpacs.common.members import Role, version_number
-from meshpacs.common.problem_kinds import ProblemKind, ProblemKinds
+from meshpacs.common.problem_kinds import WAITING_KINDS, ProblemKind, ProblemKinds
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import Component, Frozen, asdict, replace
 from meshpacs.mesh.protocol.messages import ClinicHealth, ProblemCode
@@ -25,7 +25,6 @@ from meshpacs.node.core.checks import CHECK_S, day_of
 from meshpacs.node.core.context import NodeContext
 from meshpacs.node.erasure.checks import erasure_problems, returned_studies
 from meshpacs.node.erasure.erasures import Erasures
-from meshpacs.node.erasure.views import ErasureView
 from meshpacs.node.replication.checks import copy_problems, unchosen_holders
 from meshpacs.node.replication.replicator import Replicator
 from meshpacs.node.replication.views import CopiesView
@@ -68,7 +67,6 @@ class Assessment(Frozen):
     at_s: float
     """When the report ended, in trio's clock."""
     troubles: tuple[Problem, ...]
-    kinds: ProblemKinds
     health: ClinicHealth
     unwell: Mapping[NodeId, Verdict]
     """The verdicts on members that are among the problems."""
@@ -96,12 +94,16 @@ class HealthReporter(Component):
 
     async def status(self) -> StatusView:
         """The report of `meshpacs status`. It comes in time even if a disk hangs."""
+        return await self.status_with(None, valid_s=0)
+
+    async def status_with(self, copies: CopiesView | None, *, valid_s: float) -> StatusView:
+        """Like `status`, with `copies` that were just read. For `valid_s`, see `HealthChecks`."""
         until_s = trio.current_time() + STATUS_S
         kinds = ProblemKinds()
         facts = await self._status.report(kinds=kinds)
         view = _verdict(facts, (*facts.troubles, unfinished_checks()), kinds)
         with trio.move_on_at(until_s):
-            view = await self._judge(facts, kinds)
+            view = await self._judge(facts, kinds, copies, valid_s)
         risks = (problem for problem in view.troubles if kinds.of(problem).kind in BACKUP_KINDS)
         return StatusView(**asdict(facts) | asdict(view), risks=tuple(risks))
 
@@ -111,21 +113,49 @@ class HealthReporter(Component):
             return (await self.report()).troubles
         return self.latest.troubles
 
-    async def _judge(self, status: NodeView, kinds: ProblemKinds) -> HealthView:
+    async def waiting(self) -> list[Problem]:
+        """The present problems of the `WAITING_KINDS`, the worst first. No other check runs."""
+        context = self._context
+        kinds = ProblemKinds()
+        found = await context.checks.run(kinds, only_waiting=True)
+        if context.node not in context.roster.state.revoked:
+            found += await self._erasure_problems(await self._status.peers(), kinds)
+        waiting = (p for p in found if kinds.of(p).kind in WAITING_KINDS)
+        return sorted((p for p in waiting if p.level is not Health.FINE), key=lambda p: -p.level)
+
+    async def _erasure_problems(
+        self, peers: Sequence[PeerView], kinds: ProblemKinds, *, is_stuck: bool = False
+    ) -> list[Problem]:
+        context = self._context
+        away = {peer.node for peer in peers if peer.away_until_us}
+        found: list[Problem] = []
+        with suppress(MeshError):  # `status` reports errors of the disk
+            erasures = await self._erasures.listing.open_erasures()
+            found += erasure_problems(
+                erasures, context.node, away, context.clock.wall(),
+                is_founder=self._status.is_founder, kinds=kinds,
+            )  # fmt: skip
+            if not is_stuck:
+                found += returned_studies(await self._erasures.listing.with_returned(()))
+        return kinds.mark(ProblemKind.DECISIONS, found)
+
+    async def _judge(
+        self,
+        status: NodeView,
+        kinds: ProblemKinds,
+        copies: CopiesView | None = None,
+        valid_s: float = 0,
+    ) -> HealthView:
         """Run the checks, give the verdict, and keep it as the `latest`."""
-        checked = await self._context.checks.run(kinds)
+        checked = await self._context.checks.run(kinds, valid_s=valid_s)
         status = replace(status, troubles=(*status.troubles, *checked))
-        if status.archive.disk is not DiskState.STUCK:
+        is_stuck = status.archive.disk is DiskState.STUCK
+        if not is_stuck:
             with trio.move_on_after(CHECK_S), suppress(MeshError):  # `status` reports errors
                 await self._context.executor.read(self._read_figures)
         peers = await self._status.peers()
-        copies = await self._copies.overview()
-        erasures: Sequence[ErasureView] = ()
-        returned: Sequence[ErasureView] = ()
-        with suppress(MeshError):  # `status` reports errors of the disk
-            erasures = await self._erasures.listing.open_erasures()
-            if status.archive.disk is not DiskState.STUCK:
-                returned = await self._erasures.listing.with_returned(())
+        copies = copies or await self._copies.overview()
+        further = await self._erasure_problems(peers, kinds, is_stuck=is_stuck)
         now_us = self._context.clock.wall()
         s3 = self._context.archive.s3
         grows = not (s3.is_on and self._context.config.config.s3 and s3.files.is_key_saved())
@@ -135,7 +165,6 @@ class HealthReporter(Component):
         if days < FULL_DAYS:
             use = await self._status.disk_use()
             status = replace(status, archive=replace(status.archive, disk_use=use))
-        further = kinds.mark(ProblemKind.DECISIONS, returned_studies(returned))
         further += kinds.mark(ProblemKind.RELAY, limit_problems(status.reached.limits_reached))
         unchosen = list[Problem]()
         if status.role is Role.MEMBER:
@@ -146,7 +175,6 @@ class HealthReporter(Component):
             copies,
             growth,
             now_us,
-            erasures,
             further=further + unchosen,
             kinds=kinds,
             lacks_holders=bool(unchosen) and not self._context.config.config.holders,
@@ -168,7 +196,7 @@ class HealthReporter(Component):
             for member in status.members
             if member.finding.level is not Health.FINE
         }
-        self.latest = Assessment(trio.current_time(), view.troubles, kinds, health, unwell)
+        self.latest = Assessment(trio.current_time(), view.troubles, health, unwell)
         return view
 
     async def is_outdated(self) -> bool:
@@ -229,7 +257,6 @@ def assess(
     copies: CopiesView,
     arrived_by_week: Sequence[int],
     now_us: Micros,
-    erasures: Sequence[ErasureView] = (),
     *,
     further: Sequence[Problem] = (),
     kinds: ProblemKinds | None = None,
@@ -239,7 +266,6 @@ def assess(
     kinds = kinds or ProblemKinds()
     settled = _is_settled(status, now_us)
     absent = {peer.node for peer in peers if peer.state is PeerState.UNREACHABLE}
-    away = {peer.node for peer in peers if peer.away_until_us}
     of_copies = copy_problems(
         copies,
         absent,
@@ -250,15 +276,11 @@ def assess(
         lacks_holders=lacks_holders,
         is_disk_low=status.archive.disk in (DiskState.LOW, DiskState.FULL),
     )
-    of_erasures = erasure_problems(
-        erasures, status.node, away, now_us, is_founder=status.founder, kinds=kinds
-    )
     of_growth = _growth_problems(status.archive, copies, median(arrived_by_week) / 7)
     has_copies = status.role is Role.MEMBER
     of_mesh = [
         *kinds.mark(ProblemKind.COPIES, of_copies if has_copies else ()),
         *_member_notes(copies, peers),
-        *kinds.mark(ProblemKind.DECISIONS, of_erasures),
         *further,
         *_version_problems(status.version, peers),
     ]

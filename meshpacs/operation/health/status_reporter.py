@@ -276,6 +276,12 @@ class StatusReporter(Component):
 
     # ------------------------------------------------------------ this node
 
+    @property
+    def is_founder(self) -> bool:
+        """Whether this node has a founder's key that the roster accepts."""
+        founder = self._context.stored_identity.founder
+        return founder is not None and founder.public in self._context.roster.state.founders
+
     async def report(
         self, *, only_losses: bool = False, kinds: ProblemKinds | None = None
     ) -> NodeView:
@@ -294,7 +300,6 @@ class StatusReporter(Component):
         # Several members can have one finding. If it is the mesh's, it has the kind of that.
         of_mesh = await self.mesh_problems(kinds)
         problems += dict.fromkeys((*self._problems(peers, kinds), *of_mesh))
-        founder = context.stored_identity.founder
         return NodeView(
             troubles=tuple(problems),
             node=context.node,
@@ -304,7 +309,7 @@ class StatusReporter(Component):
             mesh=context.roster.mesh,
             mesh_name=context.roster.name,
             role=own.role if own is not None else Role.OBSERVER,
-            founder=founder is not None and founder.public in context.roster.state.founders,
+            founder=self.is_founder,
             listening=context.listening,
             advertised=self._membership.advertised,
             reach=(

@@ -132,7 +132,9 @@ class ViewHandler:
         if self._view.effect is not Effect.CHANGES:
             return await self._answer(request)
         async with self._turns.setdefault(request.url.path, trio.Lock()):
-            return await self._answer(request)
+            response = await self._answer(request)
+        self._writer.node.context.checks.forget()  # the change may have fixed a problem
+        return response
 
     async def _answer(self, request: Request) -> ASGIApp:
         try:

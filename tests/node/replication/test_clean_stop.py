@@ -62,6 +62,24 @@ async def test_a_slow_disk_may_take_the_time_of_the_copies_for_the_statement(tmp
         assert statement_of(node.context, node.node).stopped
 
 
+@pytest.mark.parametrize("work", ["check", "backlog"])
+async def test_a_stop_states_nothing_rather_than_wait_for_background_work(
+    tmp_path, monkeypatch, work
+):
+    async with local_mesh(tmp_path, simulated=True) as mesh:
+        alone = await mesh.founder("North", **COPYING)
+        node, watcher = alone.service, alone.service.copies.parts.watcher
+        await watcher.wait_compared()
+        if work == "check":
+            monkeypatch.setattr(node.context.archive, "is_checked", False)
+        else:
+            monkeypatch.setattr(clean_stop, "MOST_UNRECORDED", 0)
+            await alone.take_in(mesh.folder / "in", {"1": study(1)})
+        watcher.record_all = lambda: pytest.fail("it waits")
+        await node.clean_stop.run()
+        assert not getattr(statement_of(node.context, node.node), "stopped", False)
+
+
 async def test_a_stop_reports_the_studies_that_have_no_copy(tmp_path):
     async with local_mesh(tmp_path) as mesh:
         alone = await mesh.founder("North", **COPYING)

@@ -4,8 +4,10 @@ import pytest
 
 from meshpacs.archive.disk_monitor import DiskState
 from meshpacs.common.members import Role
+from meshpacs.common.problem_kinds import ProblemKinds
 from meshpacs.common.problems import Health, Problem
 from meshpacs.common.structs import replace
+from meshpacs.node.erasure.checks import erasure_problems
 from meshpacs.node.replication.views import CopiesView, CopyMemberView
 from meshpacs.node.study_state.views import ReceiptState, ReceiptView
 from meshpacs.operation.health.health_reporter import assess
@@ -53,7 +55,11 @@ NOW_US = STATUS.config.in_force_since_us + DAY_US
 
 def report(status=FINE, peer=LINKED, copies=COPIES, arrived=NO_GROWTH, erasures=()):
     """Level, and all sentences."""
-    view = assess(status, [peer] if peer else [], copies, arrived, NOW_US, erasures)
+    away = {peer.node} if peer and peer.away_until_us else set()
+    further = erasure_problems(
+        erasures, status.node, away, NOW_US, is_founder=status.founder, kinds=ProblemKinds()
+    )
+    view = assess(status, [peer] if peer else [], copies, arrived, NOW_US, further=list(further))
     assert all(trouble.level is not Health.FINE for trouble in view.troubles)
     assert all(note.level is Health.FINE for note in view.notes)
     words = " ".join(f"{each.what} {each.mend}" for each in (*view.troubles, *view.notes))

@@ -155,10 +155,10 @@ async def test_a_notice_shows_its_subject_and_folds_only_its_remedy(tmp_path, mo
         notes = (Problem(Health.FINE, "The lamp is dim.", "Change the bulb."),)
         health = replace(await nord.service.health.status(), notes=notes)
 
-        async def report(_self):
+        async def report(*_, **__):
             return health
 
-        monkeypatch.setattr(type(nord.service.health), "status", report)
+        monkeypatch.setattr(type(nord.service.health), "status_with", report)
         browser = Browser(nord.service, tmp_path)
         await browser.sign_in()
         shown = (await browser.get("/mesh")).body.decode()

@@ -6,6 +6,8 @@ from time import strftime
 import pytest
 
 from meshpacs.archive.index.undecided import BULK_STUDIES
+from meshpacs.common.problem_kinds import ProblemKind
+from meshpacs.common.problems import Health, Problem
 from meshpacs.dataset.attributes import PATIENT_ID
 from meshpacs.features.practice_software.studies import studies_with
 from meshpacs.node.corrections.patient_corrections import typed_values
@@ -278,6 +280,26 @@ async def test_the_rare_rest_has_a_link_or_its_command(nord, tmp_path):
     await nord.take_in(tmp_path / "n", {"1": file("1.1", "4711", ANNA)})
     administrator = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
     assert await listed(administrator) == (["Other tasks"], 2)
+
+
+async def test_views_spare_the_health_checks_but_show_a_decision_at_once(nord, tmp_path):
+    runs, waiting = [], [Problem(Health.DEGRADED, "A thing waits.", "Decide it.")]
+    nord.service.context.checks.add(lambda: runs.append(1) or ())
+    nord.service.context.checks.add(lambda: waiting, kind=ProblemKind.DECISIONS)
+    administrator = await browser(nord.service, tmp_path, UserRole.ADMINISTRATOR)
+    await nord.service.clinics.last_known()
+    await nord.service.health.report()
+    runs.clear()
+    for is_shown in (True, False):
+        for path in ("/todo", "/mesh"):
+            assert (b"A thing waits." in (await administrator.get(path)).body) is is_shown
+        waiting.clear()
+    assert not runs
+    await nord.service.health.report()
+    assert runs == [1]
+    await administrator.post("/todo/rejections/1.2", {"decision": "dismiss"})
+    await administrator.get("/mesh")
+    assert runs == [1, 1]
 
 
 async def test_other_pages_show_the_last_count_without_counting(nord, tmp_path, monkeypatch):

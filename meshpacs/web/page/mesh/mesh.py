@@ -34,7 +34,7 @@ from meshpacs.web.page.view_base import (
 from meshpacs.web.users import UserRole
 
 COUNT_S = 30.0
-"""Seconds for which the number of problems is kept, since each view shows it."""
+"""Seconds for which the number of problems and the results of the health checks are kept."""
 
 OVERLAY_S = 120.0
 """Seconds for which the members' answers are kept."""
@@ -106,7 +106,7 @@ class MeshViews(Views):
         """The clinics' health. They send new figures only hourly, so an open view asks."""
         if trio.current_time() - self._asked_s > OVERLAY_S:
             self._asked_s = trio.current_time()
-            return await self._node.clinics.ask()
+            return await self._node.clinics.ask(valid_s=COUNT_S)
         return await self._node.clinics.last_known()
 
     async def _chosen_view(self, request: Request) -> dict[str, Any]:
@@ -148,9 +148,9 @@ class MeshViews(Views):
         if len(peers) < MAX_MONITORED_MEMBERS:
             overlay = await node.status.overlay(OVERLAY_S, OVERLAY_WAIT_S)
             peers = overlay.peers
-        status = await node.health.status()
-        reports = await self._health_reports() if _sees_all_clinics(request) else None
         copies = await (node.at_risk.overview(listed) if listed else node.copies.overview())
+        status = await node.health.status_with(copies, valid_s=COUNT_S)
+        reports = await self._health_reports() if _sees_all_clinics(request) else None
         node.history.note_storage(status, copies)
         history = await node.history.view()
         seen = {member.node: member for member in history.members}

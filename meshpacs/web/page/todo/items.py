@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 
-from meshpacs.common.problem_kinds import ProblemKind
 from meshpacs.common.problems import Problem
 from meshpacs.common.structs import Frozen, replace
 from meshpacs.features.forwarding.views import StudyView
@@ -24,15 +23,6 @@ from meshpacs.web.page.todo.doubtful_patients import (
     studies_with_changed_patient,
 )
 from meshpacs.web.users import UserRole
-
-WAITING_KINDS = (
-    ProblemKind.DECISIONS,
-    ProblemKind.HANDOVER,
-    ProblemKind.MIGRATION,
-    ProblemKind.REPORTS,
-    ProblemKind.RESTORE,
-)
-"""The problems of `health` that wait for an administrator's decision, and not for a repair."""
 
 
 class Doubts(Frozen):
@@ -140,7 +130,7 @@ async def items_for(node: WholeNode, role: UserRole) -> Items:
             if erasure.id not in node.corrections.dismissals
         ],
         forwarding=await node.forwarding.undecided(),
-        problems=_waiting_problems(node),
+        problems=await _waiting_problems(node),
     )
 
 
@@ -166,14 +156,9 @@ def _doubts(node: WholeNode, with_order: Sequence[Doubt]) -> Doubts:
     )
 
 
-def _waiting_problems(node: WholeNode) -> list[Problem]:
-    """The `WAITING_KINDS` in the last health report, except those that have their own rows."""
-    if (latest := node.health.latest) is None:
-        return []
+async def _waiting_problems(node: WholeNode) -> list[Problem]:
+    """The problems that wait for a decision, except those that have their own rows."""
+    problems = await node.health.waiting()
     with_rows = (*node.rejections.problems(), *node.corrections.disputed.problems())
     listed = {problem.identity for problem in with_rows}
-    return [
-        problem
-        for problem in latest.troubles
-        if latest.kinds.of(problem).kind in WAITING_KINDS and problem.identity not in listed
-    ]
+    return [problem for problem in problems if problem.identity not in listed]

@@ -43,10 +43,7 @@ class ToDoViews(Views):
     @get("/todo", UserRole.STAFF)
     async def show(self, request: Request) -> Response:
         node = self._node
-        role = caller_of(request).role
-        if role.includes(UserRole.ADMINISTRATOR):
-            await node.health.report()  # the items include the problems in the last report
-        items = await self._collect(role)
+        items = await self._collect(caller_of(request).role)
         versions = await node.corrections.studies() if items.conflicts else ()
         conflicts = [
             version for version in versions if version.study_uid in items.conflicts[:SHOWN]
