@@ -64,7 +64,7 @@ async def test_images_that_came_again_are_listed_but_are_no_problem_of_the_mesh(
     listed = (await browser.get("/conflicts")).body.decode()
     assert "<h2><bdi>Muster, Anna" in listed
     assert "Muster^Eva" in listed
-    await browser.get("/mesh")
+    await browser.node.health.report()
     count = int((await browser.get("/mesh/troubles")).body or 0)
     assert count == before.count('class="dot slow"') + 1, "the missing backup"
 
