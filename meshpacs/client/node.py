@@ -5,7 +5,7 @@ import sys
 import warnings
 from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
+from functools import cached_property, partial
 from io import BytesIO
 from numbers import Integral
 from os import PathLike
@@ -54,10 +54,14 @@ class Node:
         has_terminal = sys.stdin is not None and sys.stdin.isatty()
         self._home = home
         self._client = Client(home, may_prompt=has_terminal)
-        self._name: str = self._client.get("/v1/status")["name"]
+        self._client.get("/v1/counters")  # shows that it answers; its status takes much longer
+
+    @cached_property
+    def _name(self) -> str:
+        return str(self._client.get("/v1/status")["name"])
 
     def __repr__(self) -> str:
-        return f"<meshpacs node {self._name} in {self._home.folder}>"
+        return f"<meshpacs node in {self._home.folder}>"
 
     def find(
         self,
