@@ -19,6 +19,7 @@ from tests.node.readers.practices import receive
 from tests.node.replication.test_absences import COPYING, stop_cleanly
 from tests.node.search.test_gaps import ending
 from tests.node.whole_nodes import local_mesh
+from tests.waiting import until
 from tests.web.page.sample_patients import ANNA, BELA, file
 
 KURT = Entry("Klee^Kurt", "9", "19620708", modality="CT", description="Knee")
@@ -66,6 +67,7 @@ async def rebuilt_index(clinics):
 async def holiday(clinics, missed_hours=8):
     north, south = clinics.north, clinics.south
     node = south.context.node
+    await until(south.service.copies.parts.contacts.online)  # else it stops without copies
     await stop_cleanly(south, north)
     clock = north.context.clock
     late_s = statement_of(north.context, node).made_s + 8 * DAY_S
