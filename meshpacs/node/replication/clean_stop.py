@@ -20,7 +20,7 @@ CHECKED_S = 1.5
 """Seconds that a stop waits for the check of the archive that follows a start."""
 
 MOST_UNRECORDED = 500
-"""Studies that a stop records, in about a second. More would not get their copies anyway."""
+"""Studies that a stop records, in about a second, although no member is there to copy them."""
 
 
 class CleanStop(Component):
@@ -67,7 +67,7 @@ class CleanStop(Component):
         with trio.move_on_after(CHECKED_S), suppress(MeshError):  # a failing disk
             while not archive.is_checked:
                 await trio.sleep(CHECKED_S / 30)
-            if await parts.watcher.backlog() > MOST_UNRECORDED:
+            if not parts.contacts.online() and await parts.watcher.backlog() > MOST_UNRECORDED:
                 return True
             if not parts.watcher.compared.is_set():
                 await parts.watcher.keep_up()  # sooner than its worker
@@ -85,9 +85,10 @@ class CleanStop(Component):
             return 0
         store = parts.store
         links_with = self._context.connections.links_with
-        if not self._is_behind:
-            with trio.move_on_after(STATE_S):  # a failing disk must not hold up the stop
-                await parts.watcher.record_all()
+        if self._is_behind:  # a study can be in both counts
+            return max(await store.call(store.uncopied), await parts.watcher.backlog())
+        with trio.move_on_after(STATE_S):  # a failing disk must not hold up the stop
+            await parts.watcher.record_all()
         while await store.call(store.uncopied) and parts.contacts.online():
             await parts.offers.worker.catch_up()
             if not any(map(links_with, await store.call(store.copying))):

@@ -78,6 +78,19 @@ async def test_a_stop_states_nothing_rather_than_wait_for_background_work(
         watcher.record_all = lambda: pytest.fail("it waits")
         await node.clean_stop.run()
         assert not getattr(statement_of(node.context, node.node), "stopped", False)
+        assert await node.clean_stop.uncopied() == (work == "backlog")
+
+
+async def test_a_stop_gives_an_online_member_its_time_to_copy_a_backlog(tmp_path, monkeypatch):
+    monkeypatch.setattr(clean_stop, "MOST_UNRECORDED", 0)
+    async with local_mesh(tmp_path) as mesh:
+        north = await mesh.founder("North", **COPYING)
+        south = await mesh.member("South", north, **COPYING)
+        await until(north.service.copies.parts.contacts.online)
+        await north.take_in(mesh.folder / "in", {"1": study(1)})
+        await north.service.clean_stop.run()
+        assert await north.service.clean_stop.uncopied() == 0
+        assert south.context.archive.study_uids() == north.context.archive.study_uids()
 
 
 async def test_a_stop_reports_the_studies_that_have_no_copy(tmp_path):
