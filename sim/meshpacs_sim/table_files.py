@@ -2,8 +2,8 @@
 
 Columns are separated by commas, semicolons, tabs or spaces, and cells can be quoted. `#` begins a
 comment, and so does `%` at the beginning of a line. Titles above the table, empty rows, and columns
-that nobody asked for are skipped. Files can be compressed with gzip. What could mean two things is
-refused, not guessed.
+that nobody asked for are skipped. Files can be compressed with gzip, and in Windows-1252, as Excel
+saves them. What could mean two things is refused, not guessed.
 """
 
 import csv
@@ -17,10 +17,13 @@ from pathlib import Path
 from typing import cast
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.text_files import text_lines
+from meshpacs.common.text_files import guess_text, text_lines
 
 MAX_TITLE_ROWS = 50
 """Maximum rows above the names of the columns."""
+
+ENCODING_BYTES = 4_000_000
+"""Bytes at the beginning of a table that tell its encoding."""
 
 NOT_MEASURED = frozenset({"", "-", "?", "nan", "na", "n/a", "#n/a", "null", "none", "inf"})
 """Words that files have instead of a measured value, in lower case."""
@@ -142,6 +145,8 @@ def table_lines(
     number = 0
     try:
         with _opened(file) as raw, text_lines(raw, str(file)) as text:
+            if is_legacy(file):
+                text.reconfigure(encoding="cp1252", errors="replace")
             while line := text.readline(longest + 1):
                 number += 1
                 if len(line) > longest:
@@ -156,6 +161,14 @@ def table_lines(
                     yield number, line.rstrip("\r\n")
     except (OSError, EOFError, zlib.error) as error:
         raise LocalFault(f"{file} cannot be read: {error}.") from error
+
+
+def is_legacy(file: Path) -> bool:
+    """Whether a table is not Unicode, and is read as Windows-1252."""
+    start = file_bytes(file, ENCODING_BYTES)
+    if len(start) == ENCODING_BYTES:
+        start = start.rstrip(bytes(range(128, 256)))  # the last character may be cut off
+    return guess_text(start, str(file)).is_legacy
 
 
 def _comment_in(line: str) -> re.Match[str] | None:

@@ -1,5 +1,6 @@
 """The commands `run` and `sweep`."""
 
+import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,7 +16,7 @@ from meshpacs_sim.cli.overrides import grid_with, scenario_with, set_option
 from meshpacs_sim.lab import runner, sweeps
 from meshpacs_sim.lab.grid import Grid, Overrides
 from meshpacs_sim.lab.results import Format
-from meshpacs_sim.lab.run_folders import write_files
+from meshpacs_sim.lab.run_folders import RESOLVED_FILE, write_files
 from meshpacs_sim.lab.sweeps import Sweep
 from meshpacs_sim.reports.overview import aligned, hit_rate_cells, overview_lines
 from meshpacs_sim.reports.result_groups import GROUPS, ResultFolder
@@ -175,28 +176,34 @@ def sweep(
     for warning in Sweep.load(folder).warnings:
         if warning not in grid.warnings:
             click.echo(f"warning: {warning}")
+    answer = []
     if len({repr(point.values) for point in grid.points}) <= GROUPS:
-        _print_sweep(folder)
+        answer = _print_sweep(folder)
     else:
         click.echo(f"too many points to print; see `meshpacs-sim table {folder}`")
-    click.echo(f"{folder / sweeps.RESOLVED_FILE}: the scenario as it ran")
-    click.echo(f"{folder}: {summary}")
+    click.echo(f"{folder / RESOLVED_FILE}: the scenario as it ran")
+    click.echo("\n".join([f"{folder}: {summary}", *answer]))
     return 0
 
 
-def _print_sweep(folder: Path) -> None:
-    """Print a row for each point and the differences between policies, and draw the main plots."""
+def _print_sweep(folder: Path) -> list[str]:
+    """Print a row for each point and the differences between policies, and draw the main plots.
+
+    Returns the lines on the cheapest settings, with which the output ends.
+    """
     # Imported here, because `run` does not need matplotlib.
+    from meshpacs_sim.reports.hit_rates import cheapest_lines
     from meshpacs_sim.reports.policy_comparisons import policy_differences
     from meshpacs_sim.reports.result_plots import main_plots
 
     summaries = [summary_of(group) for group in ResultFolder.load(folder).groups]
-    lines = overview_lines(summaries)
+    lines = overview_lines(summaries, shutil.get_terminal_size().columns)
     if table := policy_differences(summaries):
         lines += ["", f"{table.caption}:", *aligned([table.heads, *table.rows])]
     click.echo("\n".join(lines) + "\n")
     for line in main_plots(summaries, folder / "pictures"):
         click.echo(line)
+    return [*cheapest_lines(summaries)]
 
 
 @dataclass(frozen=True, slots=True)

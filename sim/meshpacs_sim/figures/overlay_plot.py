@@ -22,8 +22,11 @@ MAX_NAMES = 100
 
 NAME_CHARACTERS = 24
 
-CLEAR_ARROWS = 100
+CLEAR_ARROWS = 60
 """More arrows of one kind fade, so that the paths to the holders stay visible."""
+
+MAP_GAP = 0.01
+"""A node that is nearer to another moves aside. A map's longer side has the length 2."""
 
 LARGEST_NODE = 70
 """Area of a node in a small graph, in square points. The origin and holders are never smaller."""
@@ -47,15 +50,20 @@ class OverlayView:
     """The queries that the origin sent directly to nodes which the flood had not reached."""
     to_holders: Pairs
     """The hops by which the query went to the holders."""
+    arrived_us: Mapping[int, int]
+    """The time that the query took to each node."""
+    coordinates: Mapping[int, tuple[float, float]]
+    """Latitude and longitude of the nodes that have them."""
 
 
 def overlay_plot(view: OverlayView, note: str) -> Plot:
-    """Draw the graph so that distances on the page resemble those in hops."""
-    places = _layout(view)
+    """Draw the graph as a map, or else so that distances on the page resemble those in hops."""
+    places = _map(view) if view.coordinates else _layout(view)
+    top = max(abs(north) for _, north in places.values()) + 0.1
     size = float(np.clip(6_000 / len(places), 14, LARGEST_NODE))
-    with styled_figure(height_in=7.8) as (figure, (axes,)):
+    with styled_figure(height_in=1.6 + 5.6 * top) as (figure, (axes,)):
         figure.suptitle(fill(note, 110), x=0.01, ha="left", fontsize=8.5)
-        axes.set(aspect="equal", xlim=(-1.1, 1.1), ylim=(-1.06, 1.06))
+        axes.set(aspect="equal", xlim=(-1.1, 1.1), ylim=(-top, top))
         axes.set_axis_off()
         if view.links:
             ends = [(places[node], places[peer], (np.nan, np.nan)) for node, peer in view.links]
@@ -71,6 +79,40 @@ def overlay_plot(view: OverlayView, note: str) -> Plot:
         _names(axes, places, view, size)
         figure.legend(loc="outside lower left", ncols=3)
     return Plot("overlay", "The overlay and one query", note, figure)
+
+
+def _map(view: OverlayView) -> dict[int, Any]:
+    """An equirectangular map, cut in the widest gap between longitudes, not at the date line.
+
+    Nodes without coordinates go between their neighbours. A node that would hide another moves
+    aside, along a spiral.
+    """
+    import networkx as nx
+
+    north, east = np.array([*view.coordinates.values()]).T
+    around = np.sort(east % 360)
+    west = around[np.diff(around, prepend=around[-1] - 360).argmax()]
+    points = np.column_stack(((east % 360 - west) % 360 * np.cos(np.radians(north.mean())), north))
+    points -= (points.min(axis=0) + points.max(axis=0)) / 2
+    wanted = dict(zip(view.coordinates, points / (np.abs(points).max() or 1), strict=True))
+    graph = nx.empty_graph(view.names)
+    graph.add_edges_from(view.links)
+    by_hops = [node for layer in nx.bfs_layers(graph, [*wanted]) for node in layer]
+    step = min(0.12, 0.7 / len(graph) ** 0.5)  # room for a name, in a small graph
+    places: dict[int, Any] = {}
+    for node in dict.fromkeys([*by_hops, *graph]):
+        near = [places[peer] for peer in graph[node] if peer in places] or [(0, 0)]
+        centre = place = wanted.get(node, np.mean(near, axis=0))
+        taken = np.reshape([*places.values()], (-1, 2))
+        turn = 0
+        while (
+            np.hypot(*(taken - place).T) < (step if turn or node not in wanted else MAP_GAP)
+        ).any():
+            turn += 1
+            place = centre + step * turn**0.5 * np.array((np.cos(2.4 * turn), np.sin(2.4 * turn)))
+        places[node] = place
+    farthest = max(1, np.abs([*places.values()]).max())
+    return {node: place / farthest for node, place in places.items()}
 
 
 def _layout(view: OverlayView) -> dict[int, Any]:
@@ -101,7 +143,7 @@ def _arrows(
             connectionstyle=f"arc3,rad={0 if look['linestyle'] == '-' else 0.15}",
             mutation_scale=4 + size**0.5 / 2,
             shrinkB=1 + size**0.5 / 2,
-            alpha=max(0.3, min(1.0, CLEAR_ARROWS / len(pairs))),
+            alpha=max(0.2, min(1.0, CLEAR_ARROWS / len(pairs))),
             zorder=2,
             **look,
         )
@@ -132,14 +174,18 @@ def _names(axes: "Axes", places: Mapping[int, Any], view: OverlayView, size: flo
     for node in view.names if len(view.names) <= MAX_NAMES else dict.fromkeys(chief):
         name = view.names[node]
         is_chief = node in chief
+        label = name if len(name) <= NAME_CHARACTERS else f"{name[: NAME_CHARACTERS - 1]}…"
+        if node in view.arrived_us:
+            label += f"\n{view.arrived_us[node] / 1000:,.1f} ms"
         axes.annotate(
-            name if len(name) <= NAME_CHARACTERS else f"{name[: NAME_CHARACTERS - 1]}…",
+            label,
             places[node],
             (0, 10 if is_chief else 2 + size**0.5 / 2),
             textcoords="offset points",
             ha="center",
             size=8 if is_chief else 6.5,
             weight="bold" if is_chief else "normal",
+            style="italic" if view.coordinates and node not in view.coordinates else "normal",
             bbox={"boxstyle": "square,pad=0.05", "fc": "white", "ec": "none", "alpha": 0.7},
             zorder=6 if is_chief else 4,
         )

@@ -14,10 +14,14 @@ from pathlib import Path
 import numpy as np
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import MILLISECOND, Micros
 from meshpacs_sim.graphs.csr import Csr, Int64s
 from meshpacs_sim.graphs.file_edges import (
+    TIME_UNITS_US,
     FileEdges,
+    can_be_latencies,
     is_decimal,
+    is_latency,
     latency_of,
     no_such_latency,
     node_name,
@@ -28,6 +32,7 @@ from meshpacs_sim.table_files import (
     NOT_MEASURED,
     Row,
     column_name,
+    is_legacy,
     number_cells,
     split_cells,
     table_lines,
@@ -70,16 +75,18 @@ class _NamedNode(Exception):
     """A list that was read as numbers has a name."""
 
 
-def read_edge_list(path: Path, latency: str | int = "", edges_most: int = EDGES_MOST) -> FileEdges:
+def read_edge_list(
+    path: Path, latency: str | int = "", edges_most: int = EDGES_MOST, unit_us: Micros = MILLISECOND
+) -> FileEdges:
     """Read an edge list. `latency` is a column's title or number from 1, or an attribute.
 
     Raises:
         LocalFault: the file cannot be read, a line is no edge, or there are too many edges.
     """
     try:
-        return _Reader(path, latency, named=False).read(edges_most)
+        return _Reader(path, latency, unit_us, named=False).read(edges_most)
     except _NamedNode:
-        return _Reader(path, latency, named=True).read(edges_most)
+        return _Reader(path, latency, unit_us, named=True).read(edges_most)
 
 
 def write_edge_list(
@@ -101,13 +108,15 @@ def write_edge_list(
 class _Reader:
     """Reads a list once, either as numbers or as names."""
 
-    def __init__(self, path: Path, latency: str | int, *, named: bool) -> None:
+    def __init__(self, path: Path, latency: str | int, unit_us: Micros, *, named: bool) -> None:
         self._path = path
         self._latency = latency
+        self._unit_us = unit_us
         self._named = named
         self._indexes: dict[str, int] = {}
         """The index of each name."""
-        self._attributes: dict[str, None] = {}
+        self._attributes: dict[str, str] = {}
+        """The last value of each of networkx's attributes."""
         self._comments: list[str] = []
         self._separator = self._common_separator() if named else None
         self._header_line, self._titles = self._header()
@@ -132,7 +141,7 @@ class _Reader:
                 if attributes and len(cells) > 2:
                     raise self._no_edge(number, cells, _UNQUOTED_NAMES)
                 here, there = self._edge(number, cells)
-                self._attributes |= dict.fromkeys(attributes)
+                self._attributes |= attributes
                 if self._latency:
                     latencies.append(self._latency_in(number, cells, attributes))
             if len(one) == edges_most:
@@ -156,10 +165,10 @@ class _Reader:
             one=ends[0][int(skipped) :],
             other=ends[1][int(skipped) :],
             names=list(self._indexes),
-            latencies=np.array(latencies)[int(skipped) :] if self._latency else None,
+            latencies_us=np.array(latencies)[int(skipped) :] if self._latency else None,
             unused=self._further_columns(),
             directed=any(comment.lower().startswith("directed") for comment in self._comments),
-            notes=list(self._mixed_names()),
+            notes=list(self._notes_on_names()),
         )
 
     # ---- rows and their cells
@@ -206,7 +215,7 @@ class _Reader:
                 return index
         elif (node := int(cell) if _is_digits(cell) else node_number(cell)) is not None:
             return node
-        if "\N{REPLACEMENT CHARACTER}" in cell:
+        if "\N{REPLACEMENT CHARACTER}" in cell or "\0" in cell:
             raise self._no_edge(number, cells, "Save the file with the encoding UTF-8.")
         if _NO_NAME.fullmatch(cell) and not cell.isdigit():
             raise self._no_edge(number, cells)
@@ -223,8 +232,11 @@ class _Reader:
             "spaces, and begin comments with #.",
         )
 
-    def _mixed_names(self) -> Iterator[str]:
-        """A note if a few names among numbers may be mistakes."""
+    def _notes_on_names(self) -> Iterator[str]:
+        """Notes if names may have wrong letters, or a few names among numbers may be mistakes."""
+        example = next((name for name in self._indexes if not name.isascii()), "")
+        if example and is_legacy(self._path):
+            yield f"It is read as Windows-1252. If {example!r} is wrong, save it as UTF-8."
         names = [name for name in self._indexes if not name.isdigit()]
         if names and 2 * len(names) < len(self._indexes):
             yield f"Most nodes are numbers, but {names[0]!r} is not, so all are read as names."
@@ -247,7 +259,7 @@ class _Reader:
         return usual if usual and not self._is_edge(usual) else (0, [])
 
     def _is_value(self, cell: str) -> bool:
-        return is_decimal(cell) if self._named else cell[:1].isdigit()
+        return is_decimal(cell) or is_latency(cell) if self._named else cell[:1].isdigit()
 
     def _names_columns(self, cells: list[str]) -> bool:
         titles = map(column_name, cells)
@@ -276,19 +288,24 @@ class _Reader:
         column = self._latency_column
         if column is not None and column < len(cells):
             value = cells[column]
+            if (unit := "".join(cells[column + 1 : column + 2])) in TIME_UNITS_US:
+                value += unit if is_decimal(value) else ""  # spaces also separate `10 ms`
         else:
             value = attributes.get(str(self._latency), "")
-        return latency_of(value, f"{self._path}, line {number}")
+        return latency_of(value, f"{self._path}, line {number}", self._unit_us)
 
     def _further_columns(self) -> list[str]:
         """The values that `latency` can have, as in a scenario."""
         titles = dict(enumerate(self._titles)) if len(self._titles) <= self._width else {}
+        _, first = next(self._rows(self._header_line))
         columns = [
             f'"{titles[column]}"' if titles.get(column) else str(column + 1)
             for column in range(self._width)
             if column not in self._ends
+            and can_be_latencies(titles.get(column, ""), first[column : column + 1])
         ]
-        return [*columns, *(f'"{name}"' for name in self._attributes)]
+        names = [name for name, last in self._attributes.items() if can_be_latencies(name, [last])]
+        return [*columns, *(f'"{name}"' for name in names)]
 
     def _refuse_adjacency(self, after: int, count: int) -> None:
         """Refuse `count` rows whose untitled further columns can be nodes.

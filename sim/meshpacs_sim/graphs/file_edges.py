@@ -6,15 +6,24 @@ All formats share these rules, so that the same graph gives the same results in 
 import math
 import re
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Micros
 from meshpacs_sim.graphs.csr import Floats, Int64s
 from meshpacs_sim.table_files import NOT_MEASURED, whole_number
 
 _DECIMAL = re.compile(r"[-+]?(?:[0-9]+[.,]?[0-9]*|[.,][0-9]+)(?:[eE][-+]?[0-9]+)?")
 _THOUSANDS = re.compile(r"[1-9][0-9]{0,2},[0-9]{3}")
+
+TIME_UNITS_US = {"ns": 1e-3, "us": 1, "\u00b5s": 1, "\u03bcs": 1, "ms": 1e3, "s": 1e6}
+"""The units that a latency may have, as in the graphs of the simulator Shadow; µ has two codes."""
+
+_LATENCY = re.compile(rf"(?!-)({_DECIMAL.pattern})\s*({'|'.join(TIME_UNITS_US)})?")
+
+_OTHER_QUANTITY = re.compile(r"loss|speed|bandw|capac|bps|jitter|dist|length|label|type|id$|key|km")
+"""Matches the names of attributes that have numbers, but no latencies."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -25,13 +34,15 @@ class FileEdges:
     other: Int64s
     """Both ends of each edge: indexes into `names`, or node numbers if there are no names."""
     names: Sequence[str]
-    latencies: Floats | None
-    """The latency of each edge in the file's unit, or NaN; None if none were asked for."""
+    latencies_us: Floats | None
+    """The latency of each edge, or NaN; None if none were asked for."""
     unused: Sequence[str]
     """The columns or attributes of the edges that could be latencies."""
     directed: bool
     notes: Sequence[str] = ()
     """Sentences about what the reader has decided."""
+    places: Floats | None = None
+    """Latitude and longitude for each of `names`, or NaN; None if the format has none."""
 
 
 def node_name(text: str) -> str:
@@ -52,8 +63,22 @@ def is_decimal(text: str) -> bool:
     return bool(_DECIMAL.fullmatch(text))
 
 
-def latency_of(value: object, place: str) -> float:
-    """The latency in a cell or an attribute; NaN if it is missing.
+def is_latency(text: str) -> bool:
+    """Whether a text is a number from 0, with a unit of time or without."""
+    return bool(_LATENCY.fullmatch(text))
+
+
+def can_be_latencies(name: str, values: Iterable[object]) -> bool:
+    """Whether a hint should suggest the column or attribute with this name and these values."""
+    texts = (str(value).strip() for value in values)
+    are_times = all(is_latency(text) or text.lower() in NOT_MEASURED for text in texts)
+    return are_times and not _OTHER_QUANTITY.search(name.lower())
+
+
+def latency_of(value: object, place: str, unit_us: Micros) -> float:
+    """The latency in a cell or an attribute in microseconds; NaN if it is missing.
+
+    `unit_us` is the unit of a plain number.
 
     Raises:
         LocalFault: the value is no latency, or could mean two.
@@ -61,13 +86,14 @@ def latency_of(value: object, place: str) -> float:
     text = str(value).strip()
     if text.lower() in NOT_MEASURED:
         return math.nan
-    if not is_decimal(text) or _THOUSANDS.fullmatch(text) or text.startswith("-"):
+    found = _LATENCY.fullmatch(text)
+    if not found or _THOUSANDS.fullmatch(found[1]):
         raise LocalFault(
             f"{place}: {text[:60]!r} is not a latency.",
-            "Write a number from 0 with a decimal point and no unit, or leave the value out. "
+            "Write a number from 0 such as 1.5 or 1.5 ms, or leave the value out. "
             "If it is a part of a name, quote the name, or separate the columns by commas.",
         )
-    return float(text.replace(",", "."))
+    return float(found[1].replace(",", ".")) * TIME_UNITS_US.get(found[2], unit_us)
 
 
 def no_such_latency(file: object, latency: str | int, known: Sequence[str]) -> LocalFault:

@@ -2,10 +2,13 @@
 
 An overlay is connected and undirected, without loops and parallel edges. Its nodes are sorted by
 number or name, so that neither the format nor the order of a file affects results.
+
+A link's latency is the file's own value. Without one, it follows from the great-circle distance
+between its nodes. A link that has neither gets the median of all others.
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,6 +17,7 @@ import numpy as np
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.common.text_files import unicode_text
+from meshpacs_sim.graphs.coordinates import great_circle_m
 from meshpacs_sim.graphs.csr import Bools, Csr, Floats, Int64s, edge_keys, from_edges, in_largest
 from meshpacs_sim.graphs.edge_lists import read_edge_list
 from meshpacs_sim.graphs.file_edges import FileEdges, node_number
@@ -50,21 +54,31 @@ class FileGraph:
     """Shape (2E,): the one-way latency of each link, in the order of `csr.ends`."""
     notes: Sequence[str]
     """Sentences about everything in the file that is changed or ignored."""
+    places: Mapping[int, Floats]
+    """Latitude and longitude of the nodes that have them."""
 
 
 def read_graph(
-    path: Path, *, latency: str | int = "", unit_us: Micros = MILLISECOND, names: str = ""
+    path: Path,
+    *,
+    latency: str | int = "",
+    unit_us: Micros = MILLISECOND,
+    names: str = "",
+    us_per_m: float | None = None,
 ) -> FileGraph:
     """Read an edge list, GraphML or GML; the content tells which.
 
     `latency` is the column or attribute with the latencies, and `names` the attribute of nodes
-    with their names.
+    with their names. `us_per_m` turns distances into latencies; without it they give none.
 
     Raises:
         LocalFault: the file cannot be read, or has no graph.
     """
-    edges = _edges(path, latency, names)
+    edges = _edges(path, latency, unit_us, names)
     nodes, one, other = _sorted_nodes(edges)
+    places = np.full((len(nodes), 2), np.nan)
+    if edges.places is not None:
+        places[one], places[other] = edges.places[edges.one], edges.places[edges.other]
     proper = one != other
     if not proper.any():
         raise LocalFault(f"{path}: all edges are loops.", "Name another file.")
@@ -77,21 +91,30 @@ def read_graph(
         index = np.cumsum(inside) - 1
         one, other = index[one], index[other]
         csr = from_edges(f"largest piece of {csr.name}", int(inside.sum()), one[kept], other[kept])
+    places = places[inside]
+    located = np.flatnonzero(~np.isnan(places[:, 0])).tolist()
+    if located and us_per_m is None:
+        notes.append("Coordinates give no latencies, as roads or mesh.topology.coordinates is set.")
     latencies_us = None
-    if edges.latencies is not None:
-        keys = edge_keys(csr.size, one[kept], other[kept])
-        latencies_us, note = _link_latencies(path, csr, keys, edges.latencies[kept] * unit_us)
-        notes += note
+    if edges.latencies_us is not None or located:
+        ends = np.stack((one[kept], other[kept]))
+        given_us = np.full(len(kept), np.nan) if edges.latencies_us is None else edges.latencies_us
+        by_distance_us = great_circle_m(*places[ends]) * (us_per_m or np.nan)
+        if edges.latencies_us is not None or not np.isnan(by_distance_us).all():
+            values_us = given_us[kept], by_distance_us
+            latencies_us, sources = _link_latencies(path, csr, nodes[inside], ends, *values_us)
+            notes += sources
     return FileGraph(
         csr=csr,
         names=nodes[inside].tolist(),
         left_out=nodes[~inside].tolist(),
         latencies_us=latencies_us,
         notes=[f"{path.name}: {note}" for note in notes],
+        places={node: places[node] for node in located},
     )
 
 
-def _edges(path: Path, latency: str | int, names: str) -> FileEdges:
+def _edges(path: Path, latency: str | int, unit_us: Micros, names: str) -> FileEdges:
     raw = file_bytes(path, START_BYTES)
     start = unicode_text(raw, str(path))
     for form, pattern in _OTHER_FORMATS.items():
@@ -100,10 +123,10 @@ def _edges(path: Path, latency: str | int, names: str) -> FileEdges:
                 f"{path} is a {form} file.", "Save the graph as GraphML, GML or an edge list."
             )
     if _GRAPHML.match(start):
-        return read_with_networkx(path, "GraphML", latency, names)
+        return read_with_networkx(path, "GraphML", latency, unit_us, names)
     if _GML.search(start):
-        return read_with_networkx(path, "GML", latency, names)
-    return read_edge_list(path, latency)
+        return read_with_networkx(path, "GML", latency, unit_us, names)
+    return read_edge_list(path, latency, unit_us=unit_us)
 
 
 def _sorted_nodes(edges: FileEdges) -> tuple[np.ndarray, Int64s, Int64s]:
@@ -132,11 +155,11 @@ def _notes(edges: FileEdges, csr: Csr, loops: int) -> Iterator[str]:
     if edges.directed:
         yield "The graph is directed; each of its edges is a link in both directions here."
     if repeated := len(edges.one) - loops - csr.edge_count:
-        lowest = "" if edges.latencies is None else ", with the lowest latency"
+        lowest = "" if edges.latencies_us is None else ", with the lowest latency"
         yield f"Parallel and reverse edges ({repeated:,}) are merged into one link each{lowest}."
     if loops:
         yield f"Self-loops ({loops:,}) are left out."
-    if edges.unused and edges.latencies is None:
+    if edges.unused and edges.latencies_us is None:
         yield (
             "Weights are ignored. If they are latencies, set mesh.topology.latency to "
             f"{' or '.join(edges.unused[:8])}."
@@ -152,12 +175,24 @@ def _component_note(nodes: np.ndarray, inside: Bools) -> str:
 
 
 def _link_latencies(
-    path: Path, csr: Csr, keys: Int64s, values_us: Floats
+    path: Path, csr: Csr, names: np.ndarray, ends: Int64s, given_us: Floats, by_distance_us: Floats
 ) -> tuple[Int64s, list[str]]:
-    """The lowest value of each link in the order of `csr.ends`, and a note about missing ones."""
-    links, link_of_edge = np.unique(keys, return_inverse=True)
+    """The latency of each link in the order of `csr.ends`, and notes on those that the file lacks.
+
+    `names` are those of the nodes. The other arrays have a column for each edge of the file.
+    """
+    keys = edge_keys(csr.size, *ends)
+    links, first_edge, link_of_edge = np.unique(keys, return_index=True, return_inverse=True)
+
+    def listed(chosen: Bools) -> str:
+        pairs = [f"{one} – {other}" for one, other in names[ends[:, first_edge[chosen][:3]].T]]
+        more = ", …" if chosen.sum() > len(pairs) else ""
+        return f"{chosen.sum():,} of {len(links):,}: {', '.join(pairs)}{more}"
+
     lowest = np.full(len(links), np.nan)
-    np.fmin.at(lowest, link_of_edge, values_us)
+    np.fmin.at(lowest, link_of_edge, given_us)
+    located = np.isnan(lowest) & ~np.isnan(by_distance_us[first_edge])
+    lowest[located] = by_distance_us[first_edge[located]]
     missing = np.isnan(lowest)
     if missing.all():
         raise LocalFault(
@@ -170,11 +205,13 @@ def _link_latencies(
             "Is mesh.topology.latency_unit right?",
         )
     notes = []
+    if located.any():
+        notes.append(f"Links get their latency from the coordinates ({listed(located)}).")
     if missing.any():
         lowest[missing] = median = np.median(lowest[~missing])
         notes.append(
-            f"Links without a latency ({missing.sum():,} of {len(links):,}) get the median, "
-            f"{median / MILLISECOND:g} ms."
+            f"Links without a latency ({listed(missing)}) get the median, "
+            f"{median / MILLISECOND:.4g} ms."
         )
     sources = np.repeat(np.arange(csr.size), csr.degrees)
     slots = np.searchsorted(links, edge_keys(csr.size, sources, csr.ends.astype(np.int64)))

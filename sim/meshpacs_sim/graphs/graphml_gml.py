@@ -4,15 +4,25 @@ import re
 import warnings
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from typing import Any, Literal
+from xml.etree import ElementTree as ET
 
 import numpy as np
 
 from meshpacs.common.errors import LocalFault
+from meshpacs.common.ids import Micros
 from meshpacs.common.text_files import decoded
-from meshpacs_sim.graphs.file_edges import FileEdges, latency_of, no_such_latency, node_name
+from meshpacs_sim.graphs.coordinates import place_of
+from meshpacs_sim.graphs.file_edges import (
+    FileEdges,
+    can_be_latencies,
+    latency_of,
+    no_such_latency,
+    node_name,
+)
 from meshpacs_sim.table_files import file_bytes
 
 Format = Literal["GraphML", "GML"]
@@ -36,7 +46,9 @@ _GML_DIALECTS = re.compile(
 )
 
 
-def read_with_networkx(path: Path, form: Format, latency: str | int, names: str) -> FileEdges:
+def read_with_networkx(
+    path: Path, form: Format, latency: str | int, unit_us: Micros, names: str
+) -> FileEdges:
     """Read a file. `latency` is an attribute of edges, and `names` one of nodes, or `id`.
 
     Raises:
@@ -53,30 +65,27 @@ def read_with_networkx(path: Path, form: Format, latency: str | int, names: str)
         (index[one], index[other], defaults | values)
         for one, other, values in graph.edges(data=True)
     ]
-    numeric = {
-        f'"{key}"': None
-        for *_, values in edges
-        for key, value in values.items()
-        if isinstance(value, int | float) and key not in ("id", "key")
-    }
+    candidates = [
+        f'"{key}"'
+        for key in dict.fromkeys(key for *_, values in edges for key in values)
+        if can_be_latencies(key, (values.get(key) for *_, values in edges))
+    ]
     latencies = None
     if latency:
-        latencies = np.array(
-            [
-                latency_of(values.get(latency), f"{path}, edge {unique[one]} to {unique[other]}")
-                for one, other, values in edges
-            ]
-        )
+        where = (f"{path}, edge {unique[one]} to {unique[other]}" for one, other, _ in edges)
+        given = (values.get(latency) for *_, values in edges)
+        latencies = np.array([*map(partial(latency_of, unit_us=unit_us), given, where)])
         if np.isnan(latencies).all():
-            raise no_such_latency(path, latency, list(numeric))
+            raise no_such_latency(path, latency, candidates)
     return FileEdges(
         one=np.array([one for one, _, _ in edges], np.int64),
         other=np.array([other for _, other, _ in edges], np.int64),
         names=unique,
-        latencies=latencies,
-        unused=list(numeric),
+        latencies_us=latencies,
+        unused=candidates,
         directed=graph.is_directed(),
         notes=notes,
+        places=np.array([place_of(values) for _, values in graph.nodes(data=True)]),
     )
 
 
@@ -89,14 +98,34 @@ def _parsed(path: Path, form: Format) -> Any:
         raise LocalFault(f"{path} has more than {MAX_BYTES:,} bytes.", "Save it as an edge list.")
     try:
         if form == "GML":
-            return nx.parse_gml(_GML_DIALECTS.sub(_plain_gml, decoded(raw, str(path))), label=None)
+            text = decoded(raw, str(path))
+            _check_one_graph(sum(bool(found["graph"]) for found in _GML_DIALECTS.finditer(text)))
+            return nx.parse_gml(_GML_DIALECTS.sub(_plain_gml, text), label=None)
         with warnings.catch_warnings(action="ignore"):  # of ports, and of keys without a type
-            return nx.read_graphml(BytesIO(raw), force_multigraph=True)
+            return nx.read_graphml(BytesIO(_plain_graphml(raw)), force_multigraph=True)
     except Exception as error:  # networkx raises many types for a damaged file
         raise LocalFault(
             f"{path} cannot be read as {form}: {error}.",
             "Correct that, or save the graph again as GraphML, GML or an edge list.",
         ) from error
+
+
+def _check_one_graph(count: int) -> None:
+    if count > 1:
+        raise ValueError("it has a nested or a second graph, whose links would be lost")
+
+
+def _plain_graphml(raw: bytes) -> bytes:
+    """Rewrite or refuse the parts of GraphML that networkx would drop without a word."""
+    root = ET.fromstring(raw)  # noqa: S314 - the user's own file, and the parser of networkx
+    groups = root.findall(".//{*}node[@yfiles.foldertype='group']/{*}graph")  # these it reads
+    _check_one_graph(len(root.findall(".//{*}graph")) - len(groups))
+    for number, edge in enumerate(root.iterfind(".//{*}edge")):
+        edge.set("id", str(number))  # of parallel edges with one id, only the last would stay
+    for key in root.iterfind("{*}key"):
+        if key.get("for", "all") == "all":
+            key.set("for", "edge")  # or edges would not get its default
+    return bytes(ET.tostring(root))
 
 
 def _plain_gml(found: re.Match[str]) -> str:

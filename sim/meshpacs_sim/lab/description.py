@@ -80,6 +80,9 @@ def _paragraphs(scenario: Scenario) -> Iterator[str]:
     yield f"Churn: {_in_words(scenario.churn)}"
     from_file = isinstance(mesh.topology, Snap) and mesh.topology.latency and not own_overlay
     others = "That of the file between neighbours. Between other nodes: " if from_file else ""
+    if scenario.uses_coordinates and not own_overlay:
+        given = "That of the file between neighbours, or else by" if from_file else "By"
+        others = f"{given} the length of the link, if the file has coordinates. Otherwise: "
     yield f"Latency: {others}{_in_words(scenario.roads)}"
     if not scenario.links.is_ideal:
         yield f"Links: {_in_words(scenario.links)}"

@@ -222,6 +222,7 @@ class EngineRun(Observer):
         drawing = self._recording.drawing
         if drawing and metrics.number == self._inputs.scenario.measure.drawn_query:
             drawing.arrivals = metrics.arrivals = []
+            drawing.started_us = self._world.now
 
     def _send(self, query: RunningQuery) -> None:
         row = query.row

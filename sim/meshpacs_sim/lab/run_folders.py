@@ -14,6 +14,12 @@ from meshpacs_sim.table_files import writing
 MANIFEST_FILE = "manifest.json"
 SCENARIO_FILE = "scenario.toml"
 
+INDEX_FILE = "sweep.json"
+"""Lists the runs in a sweep's folder."""
+
+RESOLVED_FILE = "resolved-scenario.toml"
+"""A scenario file that repeats a sweep, with all defaults and the values of `--set`."""
+
 PART = ".meshpacs-part"
 """Suffix of a file that is being written."""
 

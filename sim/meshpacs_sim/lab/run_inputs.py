@@ -5,7 +5,7 @@ strategy, the other fidelity or one more query changes nothing else (common rand
 """
 
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Context, Decimal
 from functools import cached_property, partial
@@ -20,7 +20,7 @@ from meshpacs.common.ids import MILLISECOND, SECOND, Micros
 from meshpacs.mesh.protocol.prng import Draws, draw, word
 from meshpacs_sim.churn.models import DAY, HOUR, Record
 from meshpacs_sim.churn.schedule import Churn, Recorded
-from meshpacs_sim.graphs.csr import Csr, Int64s
+from meshpacs_sim.graphs.csr import Csr, Floats, Int64s
 from meshpacs_sim.graphs.graph_files import FileGraph
 from meshpacs_sim.lab.activity import Activity
 from meshpacs_sim.lab.copy_history import CopyHistory
@@ -127,7 +127,7 @@ class RunInputs:
         """The graph of the scenario's file, if one is used."""
         mesh = self.scenario.mesh
         if isinstance(mesh.topology, Snap) and not mesh.repaired:
-            return mesh.topology.read()
+            return mesh.topology.read(by_distance=self.scenario.uses_coordinates)
         return None
 
     @property
@@ -181,6 +181,11 @@ class RunInputs:
     def latencies_us(self) -> Int64s | None:
         """The latencies of the graph file, in the order of `overlay.ends`; None without any."""
         return self._file_graph.latencies_us if self._file_graph else None
+
+    @property
+    def places(self) -> Mapping[int, Floats]:
+        """The latitude and longitude that the graph file gives its nodes."""
+        return self._file_graph.places if self._file_graph else {}
 
     @property
     def roads(self) -> Latencies:

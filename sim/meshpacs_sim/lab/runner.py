@@ -44,7 +44,7 @@ from meshpacs_sim.lab.run_folders import (
 )
 from meshpacs_sim.lab.run_inputs import RunInputs
 from meshpacs_sim.lab.scenario import Scenario, read_toml
-from meshpacs_sim.lab.stored_scenarios import as_it_ran, differences
+from meshpacs_sim.lab.stored_scenarios import differences
 from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.lab.viewers_run import ViewersRun, viewers_summary
 from meshpacs_sim.statistics.replications import quantile_over
@@ -124,6 +124,8 @@ def run(
         except KeyboardInterrupt:
             interrupted = True
         simulation.close()
+    if recording.drawing:
+        recording.drawing.places = inputs.places
     warnings = inputs.warnings(int(recording.totals["simulated_us"]))
     if recording.trace:
         warnings += recording.trace.warnings()
@@ -391,4 +393,4 @@ def load(folder: Path | str) -> Run:
     manifest.pop("checksums", None)
     manifest.pop("tables", None)
     tree, text = read_toml(folder / SCENARIO_FILE)
-    return Run(Scenario.of(as_it_ran(tree), str(folder / SCENARIO_FILE), text), tables, manifest)
+    return Run(Scenario.of(tree, str(folder / SCENARIO_FILE), text), tables, manifest)

@@ -18,6 +18,7 @@ from meshpacs.common.text_files import parse_toml, read_text
 from meshpacs_sim.choices import OneOf
 from meshpacs_sim.churn.models import CHURN, ChurnTable, NoChurn
 from meshpacs_sim.lab import dotted_keys, toml_tables
+from meshpacs_sim.lab.former_defaults import as_it_ran, graph_file_table, is_stored
 from meshpacs_sim.lab.own_code import code_digests
 from meshpacs_sim.lab.timed_faults import Fault
 from meshpacs_sim.lab.topology import TOPOLOGIES, Meshpacs, Snap, Topology, check
@@ -51,6 +52,8 @@ KERNEL_NODES = 1_000_000
 
 FILE_KEY = "file"
 """The key that names a file, in any table."""
+
+COORDINATES = "mesh.topology.coordinates"
 
 Seconds = Annotated[float, Meta(ge=0, le=31_536_000)]
 """A duration in seconds, of at most a year."""
@@ -222,7 +225,7 @@ class Scenario:
     )
     """When each node is online."""
     roads: Annotated[Latencies, OneOf("model", LATENCIES)] = field(default_factory=Latency)
-    """One-way latencies."""
+    """One-way latencies. If it is set, the coordinates of a graph file give none."""
     links: Conditions = field(default_factory=Conditions)
     adversaries: Annotated[Adversaries, OneOf("kind", ADVERSARY_TABLES)] = field(
         default_factory=NoAdversaries
@@ -329,7 +332,20 @@ class Scenario:
         Raises:
             LocalFault: a key or a value is wrong.
         """
-        return toml_tables.read(cls, dotted_keys.as_tables(cls, tree), file, text)
+        tables = dotted_keys.as_tables(cls, tree)
+        graph_file_table(tables).setdefault("coordinates", "roads" not in tables)
+        return toml_tables.read(cls, tables, file, text)
+
+    @property
+    def uses_coordinates(self) -> bool:
+        """Whether links get their latencies from a graph file's coordinates, if it has any.
+
+        They do not if the scenario sets `roads`. Values that equal the defaults cannot show that,
+        so `of` and `vary` then turn the topology's key off. Otherwise one point of a sweep over
+        `roads` would use another model than the rest, and so would a scenario that 0.10.0 wrote.
+        """
+        topology = self.mesh.topology
+        return isinstance(topology, Snap) and topology.coordinates and self.roads == Latency()
 
     @property
     def tree(self) -> dict[str, Any]:
@@ -374,7 +390,12 @@ class Scenario:
             for key in fields(self.search):
                 if getattr(self.search, key.name) == key.default:
                     tree["search"].pop(key.name, None)
-        dotted_keys.set_values(Scenario, tree, dotted_keys.as_tables(Scenario, values))
+        values = dotted_keys.as_tables(Scenario, values)
+        dotted_keys.set_values(Scenario, tree, values)
+        graph_file_table(tree).setdefault("coordinates", True)
+        sets_roads = any(dotted_keys.is_within(key, "roads") for key in values)
+        if sets_roads and COORDINATES not in flat_values(values):
+            graph_file_table(tree)["coordinates"] = False
         return tree
 
 
@@ -420,13 +441,15 @@ def scenario_file(name: Path | str) -> Path:
 def read_toml(file: Path) -> tuple[dict[str, Any], str]:
     """The tables of a TOML file, and its text. Files that it names are looked for beside it.
 
+    A scenario that is stored with results is read as it ran.
+
     Raises:
         LocalFault: it cannot be read, or is not TOML.
     """
     text = read_text(file)
     tree = parse_toml(text, str(file))
     make_paths_absolute(tree, file.absolute().parent)
-    return tree, text
+    return as_it_ran(tree) if is_stored(file) else tree, text
 
 
 def make_paths_absolute(tree: Any, folder: Path) -> None:

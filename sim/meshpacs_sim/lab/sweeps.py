@@ -29,12 +29,15 @@ from meshpacs.common.errors import LocalFault, MeshError
 from meshpacs_sim.lab import runner, toml_tables
 from meshpacs_sim.lab.copy_history import CopyHistory, history_groups
 from meshpacs_sim.lab.dotted_keys import Values, as_tables, choices, plain, resolved, value_at
+from meshpacs_sim.lab.former_defaults import as_it_ran
 from meshpacs_sim.lab.grid import Grid, SweepTable, brief, in_short
 from meshpacs_sim.lab.own_code import has_notebook_class
 from meshpacs_sim.lab.results import OPTIONAL, Format
 from meshpacs_sim.lab.results import read as read_tables
 from meshpacs_sim.lab.run_folders import (
+    INDEX_FILE,
     MANIFEST_FILE,
+    RESOLVED_FILE,
     SCENARIO_FILE,
     checked_files,
     files_of_run,
@@ -44,15 +47,9 @@ from meshpacs_sim.lab.run_folders import (
 )
 from meshpacs_sim.lab.runner import Run, load, run
 from meshpacs_sim.lab.scenario import Scenario, flat_values
-from meshpacs_sim.lab.stored_scenarios import as_it_ran, differences
+from meshpacs_sim.lab.stored_scenarios import differences
 from meshpacs_sim.lab.unused_keys import unused_keys
 from meshpacs_sim.table_files import writing
-
-FILE = "sweep.json"
-"""The index file, which lists the runs in a sweep's folder."""
-
-RESOLVED_FILE = "resolved-scenario.toml"
-"""A scenario file that repeats the sweep, with all defaults and the values of `--set`."""
 
 RUNS = "runs"
 """The subfolder that contains a folder for each run."""
@@ -508,14 +505,14 @@ def _write_index(runs: Grid, run_folders: Sequence[Path], folder: Path) -> None:
     }
     with writing(folder):
         (folder / RUNS).mkdir(parents=True, exist_ok=True)
-        part = folder / (FILE + ".part")
+        part = folder / (INDEX_FILE + ".part")
         part.write_text(json.dumps(index, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
-        part.replace(folder / FILE)
+        part.replace(folder / INDEX_FILE)
         (folder / RESOLVED_FILE).write_text(runs.text, encoding="utf-8")
 
 
 def _read_index(folder: Path) -> dict[str, Any] | None:
-    return read_json(folder / FILE, "base", "runs")
+    return read_json(folder / INDEX_FILE, "base", "runs")
 
 
 def _is_finished(scenario: Scenario, run_folder: Path) -> bool:

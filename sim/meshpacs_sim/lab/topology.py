@@ -16,7 +16,7 @@ from meshpacs_sim.graphs.csr import Csr, from_graph, largest
 from meshpacs_sim.graphs.graph import Graph, graph
 from meshpacs_sim.graphs.graph_files import FileGraph, read_graph
 from meshpacs_sim.kernel.overlay import OwnOverlay
-from meshpacs_sim.simulation.latency import UNITS
+from meshpacs_sim.simulation.latency import FIBRE_PS_PER_M, UNITS, Plane
 from meshpacs_sim.simulation.observers import Observer
 from meshpacs_sim.simulation.world import World
 
@@ -201,16 +201,25 @@ class Snap:
     """The attribute or column with each link's one-way latency: its name, or the column's number
     from 1. It replaces `roads` between neighbours."""
     latency_unit: Literal["us", "ms", "s"] = "ms"
-    """Unit of these latencies."""
+    """Unit of these latencies, unless a value has its own, as in `10 ms`."""
+    coordinates: bool = True
+    """GraphML and GML: a link without a latency gets that of a fibre twice as long as the distance
+    between its nodes' `Latitude` and `Longitude`. Off if the scenario sets `roads`."""
 
     def built(self, size: int, seed: int) -> Csr:  # noqa: ARG002
         """The graph of the file."""
         return self.read().csr
 
-    def read(self) -> FileGraph:
-        """The graph of the file, with its names and latencies."""
-        unit_us = UNITS[self.latency_unit]
-        return read_graph(Path(self.file), latency=self.latency, unit_us=unit_us, names=self.names)
+    def read(self, *, by_distance: bool = False) -> FileGraph:
+        """The graph of the file, with its names and latencies; also those of its coordinates."""
+        us_per_m = FIBRE_PS_PER_M / 1e6 * Plane().detour_percent / 100
+        return read_graph(
+            Path(self.file),
+            latency=self.latency,
+            unit_us=UNITS[self.latency_unit],
+            names=self.names,
+            us_per_m=us_per_m if by_distance else None,
+        )
 
 
 TOPOLOGIES: Mapping[str, type] = {

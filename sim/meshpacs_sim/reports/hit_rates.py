@@ -104,6 +104,25 @@ def hit_rate_plots(summaries: Sequence[Summary]) -> Iterator[Plot]:
         )
 
 
+def cheapest_lines(summaries: Sequence[Summary]) -> Iterator[str]:
+    """The cheapest point for each target, as the plot's panels mark it if copies have a cost."""
+    points = _points(summaries)
+    keys = _varying(points, [*dict.fromkeys(key for point in points for key in point.values)])
+    if not keys:
+        return
+    along = _along(points, keys)
+    joined = [point for point in points if point.values.get(along) is not None]
+    roles = _roles(joined, along, _varying(joined, keys))
+    for panel in _panels(points, roles, _curve_names(points, roles.curves)):
+        if table := panel.table:
+            yield f"\n{panel.title}".rstrip()
+            yield "The cheapest setting for a hit rate, in messages per query with its copies:"
+            for at, target in enumerate(table.heads[1:], 1):
+                chosen = [f"{row[0]}, {row[at]}" for row in table.rows if CHOSEN in row[at]]
+                setting = "".join(chosen).replace(CHOSEN, "").strip(", ")
+                yield f"{target}: {setting or 'not reached'}"
+
+
 def _points(summaries: Sequence[Summary]) -> list[_Point]:
     """The points that have searched. Their values are those that ran, whichever key set them."""
     points = []

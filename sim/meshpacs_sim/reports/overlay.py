@@ -28,6 +28,10 @@ def overlay_plots(groups: Sequence[Group]) -> Iterator[Plot]:
                 note = f"Query {scenario.measure.drawn_query} ({about}): {_counts(view)}"
                 if search["strategy"] == "expanding_ring":
                     note += " Only the last ring is shown."
+                if view.arrived_us:
+                    note += " Times: when the hop to a node arrived, from the start of the query."
+                if view.coordinates and len(view.coordinates) < len(view.names):
+                    note += " Nodes in italics have no coordinates."
                 yield overlay_plot(view, note)
                 return
 
@@ -59,6 +63,9 @@ def view_of(results: Results) -> OverlayView:
         duplicates=pairs("duplicate"),
         recalls=pairs("recall"),
         to_holders=_paths(rows["query"], rows["duplicate"], nodes("holder")),
+        # Results from before 0.11.0 have neither times nor places.
+        arrived_us={row["peer"]: us for row in rows["query"] if (us := row.get("arrived_us"))},
+        coordinates={row["node"]: (row["latitude"], row["longitude"]) for row in rows["place"]},
     )
 
 

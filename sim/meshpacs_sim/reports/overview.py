@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator, Sequence
 from itertools import groupby
 from math import isfinite
+from textwrap import wrap
 from typing import Any
 
 import numpy as np
@@ -36,6 +37,9 @@ COSTS = {
 }
 """The column heads of the measures that follow the hit rates."""
 
+FURTHER_COSTS = (QUERIES, COSTS["duplicates"], COSTS["bytes"])
+"""The columns that a narrow terminal does without."""
+
 MAX_KEY_COLUMNS = 4
 """With more swept keys than this, one column has the name of each point instead."""
 
@@ -62,21 +66,27 @@ def overview(sweep: Sweep) -> str:
     return "\n".join(overview_lines([summary_of(group) for group in groups]))
 
 
-def overview_lines(summaries: Sequence[Summary]) -> list[str]:
+def overview_lines(summaries: Sequence[Summary], width: int = 10_000) -> list[str]:
     """A row for each point, with its swept values and main measures; then a legend."""
     rows = [_measure_cells(summary) for summary in summaries]
     if not any(rows):
         return []
     labels = _labels(summaries)
-    heads = dict.fromkeys(head for row in (*labels, *rows) for head in row)
+    heads = [*dict.fromkeys(head for row in (*labels, *rows) for head in row)]
     cells = [
         [(label | row).get(head, "-") for head in heads]
         for label, row in zip(labels, rows, strict=True)
     ]
-    return [
-        *aligned([list(heads), *cells]),
-        *_legend([summary.group for summary in summaries], heads),
-    ]
+    table = [heads, *cells]
+    left_out: list[str] = []
+    while heads[-1] in FURTHER_COSTS and max(map(len, aligned(table))) > width:
+        left_out.insert(0, heads[-1])
+        for row_cells in table:
+            row_cells.pop()
+    legend = [*_legend([summary.group for summary in summaries], heads)]
+    if left_out:
+        legend.append(f"A wider terminal or `meshpacs-sim table` shows: {'; '.join(left_out)}.")
+    return [*aligned(table), *(line for text in legend for line in wrap(text, width))]
 
 
 def _legend(groups: Sequence[Group], heads: Collection[str]) -> Iterator[str]:

@@ -9,9 +9,9 @@ from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab.description import described
 from meshpacs_sim.lab.grid import Grid, Point, brief
 from meshpacs_sim.lab.observations import Observations
+from meshpacs_sim.lab.run_folders import INDEX_FILE
 from meshpacs_sim.lab.runner import Run, load
 from meshpacs_sim.lab.scenario import Scenario
-from meshpacs_sim.lab.sweeps import FILE as SWEEP_FILE
 from meshpacs_sim.lab.sweeps import Sweep
 from meshpacs_sim.strategies.flooding import Everyone
 
@@ -89,7 +89,7 @@ class ResultFolder:
             Damaged: a table cannot be read.
         """
         folder = Path(folder)
-        if not (folder / SWEEP_FILE).exists():
+        if not (folder / INDEX_FILE).exists():
             return cls.of([(load(folder), {})])
         sweep = Sweep.load(folder)
         done = [(run.load(), run.values) for run in sweep.done()]

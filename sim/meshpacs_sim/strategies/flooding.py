@@ -208,10 +208,11 @@ class Floods:
         self._last_waves = int(count)
         return int(count)
 
-    def arrivals(self) -> list[tuple[int, int, int]]:
-        """Sender, receiver and hop of each Ask of the last flood: first arrivals, then the rest.
+    def arrivals(self) -> list[tuple[int, int, int, int]]:
+        """Sender, receiver, hop and time of the last flood's Asks: first arrivals, then the rest.
 
-        Duplicates are not queued during a flood, so they are derived from its waves here.
+        Duplicates are not queued during a flood, so they are derived from its waves here. All
+        have the time of the receiver's first arrival, from the start of the flood.
         """
         arrays = self._arrays
         waves = self.waves[: self._last_waves].tolist()
@@ -225,7 +226,8 @@ class Floods:
             ].tolist()
             if arrays.up[end] and (wave[PARENT] < 0 or end != waves[wave[PARENT]][NODE])
         ]
-        return [*dict.fromkeys(first + every)]
+        times = {wave[NODE]: wave[OPENED] - waves[0][OPENED] for wave in reversed(waves)}
+        return [(*ask, times[ask[1]]) for ask in dict.fromkeys(first + every)]
 
 
 @compiled

@@ -73,7 +73,8 @@ def test_every_command_takes_an_example_and_values(command, text, capsys):
 
 
 @pytest.mark.expensive
-def test_a_sweep_prints_a_row_for_each_point_and_names_its_files(capsys):
+def test_a_sweep_prints_a_row_for_each_point_and_names_its_files(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "200")
     values = "search.ttl=1,2", "copies.strategy=none,meshpacs", "sweep.seeds=1", "mesh.size=14"
     assert main.run(["sweep", "rare-studies", "--jobs=1", *(f"--set={it}" for it in values)]) == 0
     output = capsys.readouterr().out

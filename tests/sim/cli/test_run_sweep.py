@@ -109,3 +109,16 @@ def test_sweep_prints_the_number_of_seeds_and_why_it_ended(
     output = capsys.readouterr()
     assert output.out.endswith("mine: 12 seeds of each point, the limit was reached first\n")
     assert "20 of 20 runs were there" in output.err
+
+
+def test_hop_or_copy_fits_a_terminal_and_ends_with_its_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("COLUMNS", "80")
+    values = "mesh.size=40", "sweep.seeds=1", "search.ttl=1,2,3,8", "measure.copy_cost=1e6"
+    assert main.run(["sweep", "hop-or-copy", "--jobs=1", *(f"--set={it}" for it in values)]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert max(map(len, lines)) <= 80
+    assert "messages/query" in lines[0]
+    assert lines[-1].startswith("at least 90 %: 1 copy, TTL 8: ")

@@ -57,7 +57,8 @@ def test_a_compressed_file_gives_the_same_graph(tmp_path: Path) -> None:
         (b"1 -2\n", "'1 -2'"),
         (b"1 2.5\n", "'1 2.5'"),
         (b"1 #N/A\n", "'1 #N/A'"),
-        (b"\xff\x00 2\n", "\ufffd"),
+        (b"\xff\x00 2\n", "\\x00"),
+        (b"\x81 2\n", "\ufffd"),
     ],
 )
 def test_invalid_lines_are_reported_with_their_number(
@@ -227,9 +228,21 @@ def test_networkx_names_with_spaces_need_another_delimiter(tmp_path, first):
     assert set(read_graph(with_tabs, latency="weight").names) == set(graph)
 
 
+def test_a_list_from_excel_is_read_with_a_note(tmp_path):
+    text = "von;nach;Verzögerung\r\nKöln;Ulm;1,5\r\n"
+    graph = read_graph(saved(tmp_path, text, "cp1252"), latency="Verzögerung")
+    assert graph.names == ["Köln", "Ulm"]
+    assert "Windows-1252. If 'Köln' is wrong" in graph.notes[0]
+
+
+@pytest.mark.parametrize("text", ["0,1,2 ms", "0 1 2 ms", "a;b;0,002s", "a b 2000µs", "0 1 2000"])
+def test_a_latency_may_have_its_own_unit(tmp_path, text):
+    assert read_graph(saved(tmp_path, text), latency=3, unit_us=1).latencies_us[0] == 2_000
+
+
 def test_names_in_an_unknown_encoding_are_refused(tmp_path):
     with pytest.raises(LocalFault, match="line 2") as caught:
-        read_graph(saved(tmp_path, "Bonn;Ulm\nKöln;Ulm\n", "cp1252"))
+        read_graph(saved(tmp_path, "Bonn;Ulm\nLübeck;Ulm\n", "cp850"))
     assert "UTF-8" in caught.value.mend
 
 
@@ -237,14 +250,14 @@ def test_a_link_has_its_lowest_latency_or_else_the_median(tmp_path):
     text = "0,1,9\n1,0,4\n0,1,\n1,2,0\n2,3,NA\n3,4,30\n4,4,1\n8,9,500\n"
     graph = read_graph(saved(tmp_path, text), latency=3)
     assert graph.latencies_us.tolist() == [4_000, 4_000, 1, 1, 4_000, 4_000, 30_000, 30_000]
-    assert graph.notes[-1].endswith("without a latency (1 of 4) get the median, 4 ms.")
+    assert graph.notes[-1].endswith("without a latency (1 of 4: 2 – 3) get the median, 4 ms.")
 
 
 @pytest.mark.parametrize(
     ("value", "latency", "said"),
     [
         ("-1", 3, "line 2: '-1' is not a latency"),
-        ("5 ms", 3, "'5 ms' is not a latency"),
+        ("5 km", 3, "'5 km' is not a latency"),
         ("1,234", 3, "'1,234' is not a latency"),
         ("61000", 3, "latency_unit"),
         ("5", "dealy", 'one of: "delay"'),

@@ -153,11 +153,11 @@ def test_serial_names_are_in_the_order_of_their_numbers(tmp_path, generate, pref
 def test_repeated_and_missing_labels_and_isolated_nodes_are_told_apart(tmp_path):
     text = (
         'graph [ directed 1 node [ id 0 label "Ulm" ] node [ id 1 label "Ulm" ] node [ id 2 ]\n'
-        'node [ id 3 label "Hof" ] edge [ source 0 target 1 ] edge [ source 2 target 1 km 3 ] ]'
+        'node [ id 3 label "Hof" ] edge [ source 0 target 1 ] edge [ source 2 target 1 ms 3 ] ]'
     )
     graph = read_graph(saved(tmp_path, text))
     assert (graph.names, graph.left_out) == (["2", "Ulm (0)", "Ulm (1)"], ["Hof"])
-    said = ["'Ulm (0)'", "is directed", 'latency to "km"', "3 of 4 nodes"]
+    said = ["'Ulm (0)'", "is directed", 'latency to "ms"', "3 of 4 nodes"]
     assert all(words in note for words, note in zip(said, graph.notes, strict=True))
 
 
@@ -188,3 +188,42 @@ def test_a_file_that_cannot_be_used_is_refused_with_the_reason(tmp_path, text, k
     with pytest.raises(LocalFault) as caught:
         read_graph(saved(tmp_path, text), **keys)
     assert said in caught.value.what + caught.value.mend
+
+
+EDGE = '<edge id="e" source="a" target="b"><data key="d">{}</data></edge>'
+INNER = '<graph><edge source="b" target="c"/></graph>'
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        graphml("", [f'<node id="a">{INNER}</node>'], ['<edge source="a" target="b"/>']),
+        graphml(INNER, [], ['<edge source="a" target="b"/>']),
+        "graph [ node [ id 0 graph [ node [ id 2 ] ] ] node [ id 1 ] edge [ source 0 target 1 ] ]",
+    ],
+    ids=["nested", "second", "GML"],
+)
+def test_a_graph_that_would_be_lost_is_refused(tmp_path, text):
+    with pytest.raises(LocalFault, match="nested or a second graph"):
+        read_graph(saved(tmp_path, text))
+
+
+def test_the_groups_of_yed_are_read(tmp_path):
+    group = f'<node id="a" yfiles.foldertype="group">{INNER}</node>'
+    text = graphml("", [group], ['<edge source="a" target="b"/>'])
+    assert read_graph(saved(tmp_path, text)).names == ["a", "b", "c"]
+
+
+def test_edges_with_one_id_and_a_default_for_all_keep_their_latencies(tmp_path):
+    keys = key("d", "all", "delay", "double").replace("/>", "><default>7</default></key>")
+    edges = [EDGE.format(1), EDGE.format(9), '<edge source="b" target="c"/>']
+    read = read_graph(saved(tmp_path, graphml(keys, [], edges)), latency="delay", unit_us=1)
+    assert read.latencies_us.tolist() == [1, 1, 7, 7]
+
+
+def test_a_hint_names_only_attributes_that_can_be_latencies(tmp_path):
+    others = 'packet_loss 0.0 jitter "0 ms" LinkSpeedRaw 1.0E9 LinkNote "leased" offset -1'
+    text = f'graph [ node [ id 0 ] node [ id 1 ] edge [ source 0 target 1 {others} lag "1 ms" ] ]'
+    assert read_graph(saved(tmp_path, text)).notes[0].endswith('latency to "lag".')
+    text = "source,target,bandwidth,carrier,lag\na,b,100,Telia,2 ms\n"
+    assert read_graph(saved(tmp_path, text)).notes[0].endswith('latency to "lag".')

@@ -9,7 +9,9 @@ import pytest
 
 from meshpacs.common.errors import LocalFault
 from meshpacs_sim.lab import Scenario, Sweep, sweep
-from meshpacs_sim.lab.stored_scenarios import as_it_ran, differences
+from meshpacs_sim.lab.former_defaults import as_it_ran
+from meshpacs_sim.lab.grid import Grid
+from meshpacs_sim.lab.stored_scenarios import differences
 
 TINY = Scenario.of({"mesh": {"size": 4}, "measure": {"queries": 2}})
 ROUTERS = TINY.vary({"links.reachable_percent": 50})
@@ -76,3 +78,14 @@ def test_a_continued_sweep_leaves_out_the_points_of_a_former_default(tmp_path: P
     old.folder.rename(old.folder.with_name("of fewer keys"))
     done = sweep(TINY, grid, out=tmp_path, seeds=2, jobs=1)
     assert [run.tree["links"]["punching_percent"] for run in done.done()] == [100, 100]
+
+
+@pytest.mark.parametrize("viewers", [0, 2])
+def test_every_command_reads_a_stored_scenario_as_it_ran(tmp_path: Path, viewers: int) -> None:
+    today = Scenario.of({"viewers": {"count": viewers}})
+    file = tmp_path / "scenario.toml"
+    stored = without("pruning", today.text)
+    file.write_text(stored.replace("size = 60", "size = 9") if viewers else stored, "utf-8")
+    (tmp_path / "manifest.json").touch()
+    expected = today if viewers else today.vary({"mesh.pruning": False})
+    assert Scenario.load(file) == Grid.load(file).base == expected
