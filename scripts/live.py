@@ -19,6 +19,9 @@ How far receipts travel, and how many Asks a flood with a TTL costs, depends on 
 arrives first. In the real mesh that is chance.
 
 Exits with 1 at the first difference.
+
+It also fails if a node waits for over a second on a busy host, because the origin then floods again
+(PROTOCOL 5.9).
 """
 
 import argparse

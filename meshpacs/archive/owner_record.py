@@ -14,6 +14,9 @@ A rebuilt index gets them back from here, as the files of the images do not have
 Triggers note which rows change, and these are copied as soon as the index has them durably. A new
 image from a modality rarely changes one. A comparison after each start copies what a crash, a
 restore or an older release has left out.
+
+If only this file is lost, it is written anew in the background. If the index is lost, too, the node
+asks the other members (`operation/repair/manifest_recovery.py`).
 """
 
 import sqlite3

@@ -17,6 +17,9 @@ minutes for millions of them, so a node does it while it serves.
 | the index missing or damaged | moved to `damaged/` and rebuilt from all blobs and the `OwnerRecord`; a blob's modification time is its arrival |
 
 A blob of the right size is verified only when it is read: hashing a whole archive would take hours.
+
+A node exits with 2 if it finds its index damaged, so that its service restarts it. After a failed
+sync of the index the next write is refused, and the index may have to be rebuilt.
 """  # noqa: E501  # a table
 
 from collections.abc import Generator, Iterator, Sequence

@@ -5,6 +5,8 @@ once, the step is retried with a back-off, and `health` names the worker if it k
 
 A `MeshError` or `OSError` is a fault of the surroundings, such as a full disk. Any other exception
 is a bug. Its text may quote patient data, so only its type and place are logged.
+
+In tests, a bug in a worker fails the test.
 """
 
 from collections.abc import Awaitable, Callable, Iterator

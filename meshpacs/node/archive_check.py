@@ -1,4 +1,7 @@
-"""Checks the archive after a start, while the node serves."""
+"""Checks the archive after a start, while the node serves.
+
+A damaged index ends the node, since its answers could lack studies. The next start rebuilds it.
+"""
 
 from functools import partial
 

@@ -2,6 +2,9 @@
 
 The codecs are libjpeg-turbo, CharLS, OpenJPEG and PackBits. Samples are returned as they are in the
 stream: pydicom converts colours and extends signs.
+
+A truncated JPEG stream is an error, although libjpeg would fill it with grey. JPEG has no checksum,
+so other damage from before an image was stored can pass unnoticed.
 """
 
 import re

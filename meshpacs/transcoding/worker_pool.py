@@ -4,6 +4,9 @@
 instances that are rendered, to `DecoderPool`, a pool of separate processes (see `worker.py`). A
 process starts when there is work, stays for more, and is killed when it takes too long, uses too
 much memory, or nobody waits for its result.
+
+Whole images are decoded in memory. A temporary file would use up the disk's reserve, and sending
+while decoding could not report in time that the end is undecodable.
 """
 
 import contextlib

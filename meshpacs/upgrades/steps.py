@@ -10,6 +10,13 @@ an old default, so it runs only in a home of the format that it converts.
 
 Commands run steps only if `Home.needs_upgrade`, so the first new step of a release also raises
 `HOME_FORMAT`.
+
+`setup`, an offline `import` and each `home_command` are such commands; `backup`, `restore` and
+`config check` are not. Steps run under the home's lock. The new format is written to `mesh.json`
+first, so that older releases refuse the home; the former one stays there until the last step ends.
+
+Old formats remain outside this package only for signed bytes and DICOM files, work that takes
+hours, files outside the home, and values that only a later message or a person can supply.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,8 @@
-"""Reads and sets the ACLs of files, and flushes folders."""
+"""Reads and sets the ACLs of files, and flushes folders.
+
+The service's account has no password, and no privilege except to pass through folders. An ACL that
+names only single users or the clinic's own groups is left as it is.
+"""
 
 import ctypes
 import sys

@@ -209,7 +209,8 @@ def _c_get(node: NodeProcess, title: str, uids: Sequence[str]) -> Iterator[Acces
 
 ACCESS = Campaign(
     "access",
-    "Compare the access record of 10,000 retrievals with what the clients have counted.",
+    "Compare the access record of 10,000 retrievals with what the clients have counted. "
+    "About 10 minutes.",
     add_options,
     run,
 )

@@ -482,7 +482,8 @@ def _internet() -> Iterator[None]:
 
 BROWSERS = Campaign(
     "browsers",
-    "Do browsers open shared studies by each way, and does nobody on the way see them?",
+    "Do browsers open shared studies by each way, and does nobody on the way see them? "
+    "About 4 minutes.",
     add_options,
     run,
 )

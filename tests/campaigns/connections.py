@@ -214,7 +214,8 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
 
 STRANGERS = Campaign(
     "strangers",
-    "Thousands of connections that send nothing, or a byte a second, to a node's two ports.",
+    "Thousands of connections that send nothing, or a byte a second, to a node's two "
+    "ports. About 16 minutes.",
     add_options,
     run,
 )

@@ -172,7 +172,7 @@ def _line(*clinics: Clinic) -> Iterator[None]:
 
 COPY_SPEED = Campaign(
     "copyspeed",
-    "Do copies leave the line to people, and keep to their speed limits?",
+    "Do copies leave the line to people, and keep to their speed limits? About 2 minutes.",
     add_options,
     run,
 )

@@ -407,7 +407,8 @@ class DiskCampaign(TwoNodes):
 
 DISKS = Campaign(
     "disks",
-    "A node on a small disk that is filled, to the last byte too, made read-only, and slow.",
+    "A node on a small disk that is filled, to the last byte too, made read-only, and "
+    "slow. About 5 minutes.",
     add_options,
     run,
 )

@@ -171,7 +171,8 @@ def _memory(pids: Mapping[str, Sequence[int]], what: str) -> dict[str, int]:
 
 LARGE_STUDY = Campaign(
     "largestudy",
-    "Does a browser load a shared study of 2 GB in little memory, and show images meanwhile?",
+    "Does a browser load a shared study of 2 GB in little memory, and show images "
+    "meanwhile? About 5 minutes.",
     add_options,
     run,
 )

@@ -121,7 +121,7 @@ def _set_address(name: str, address: str) -> None:
 
 LOCAL_NETWORK = Campaign(
     "localnetwork",
-    "Do nodes on one local network join and find each other without addresses?",
+    "Do nodes on one local network join and find each other without addresses? About a minute.",
     add_options,
     run,
 )

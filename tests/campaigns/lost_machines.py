@@ -226,8 +226,8 @@ def _held(node: CopyingNode) -> dict[str, int]:
 
 BACKUPS = Campaign(
     "backups",
-    "a clinic's machine is lost 50 times, each time after a backup during an import and a fetch, "
-    "and restored.",
+    "a clinic's machine is lost 50 times, each time after a backup during an import and "
+    "a fetch, and restored. About 40 minutes.",
     add_options,
     run,
 )

@@ -67,7 +67,8 @@ REFUSED = Expected("generated bodies are no instances", "dicomweb_instance_refus
 
 OPENAPI = Campaign(
     "openapi",
-    "Does DICOMweb answer all requests that fit its OpenAPI document as this says?",
+    "Does DICOMweb answer all requests that fit its OpenAPI document as this says? "
+    "About 5 minutes.",
     add_options,
     run,
 )

@@ -168,4 +168,9 @@ def _check(
     outcome.check(named == step and words in what, f"{fault}: `ping` says {named}: {what}")
 
 
-PING = Campaign("ping", "Does `meshpacs ping` name each fault of a network?", lambda _: None, run)
+PING = Campaign(
+    "ping",
+    "Does `meshpacs ping` name each fault of a network? About a minute.",
+    lambda _: None,
+    run,
+)

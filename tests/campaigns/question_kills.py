@@ -97,7 +97,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 QUESTION_KILLS = Campaign(
     "question-kills",
-    "Kill two nodes while they exchange questions: each question and answer must arrive once.",
+    "Kill two nodes while they exchange questions: each question and answer must arrive "
+    "once. About 15 minutes.",
     add_options,
     run,
 )

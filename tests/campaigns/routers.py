@@ -277,7 +277,7 @@ def _internet() -> Iterator[None]:
 
 ROUTERS = Campaign(
     "routers",
-    "Do clinics behind routers reach each other through the others?",
+    "Do clinics behind routers reach each other through the others? About 4 minutes.",
     add_options,
     run,
 )

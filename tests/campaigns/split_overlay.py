@@ -82,5 +82,8 @@ def _state(nodes: list[SideNode]) -> tuple[int, int]:
 
 
 SPLIT = Campaign(
-    "split", "Does an overlay that has started in two parts join again?", lambda _: None, run
+    "split",
+    "Does an overlay that has started in two parts join again? About 4 minutes.",
+    lambda _: None,
+    run,
 )

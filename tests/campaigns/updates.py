@@ -226,7 +226,8 @@ def _check_archives(
 
 UPDATES = Campaign(
     "update",
-    "Updates five clinics from the last release, one by one: how long do queries lack each?",
+    "Updates five clinics from the last release, one by one: how long do queries lack "
+    "each? About 10 minutes.",
     add_options,
     run,
 )

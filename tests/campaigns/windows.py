@@ -303,8 +303,9 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
 
 WINDOWS = Campaign(
     "windows",
-    "A node runs as a Windows service under Wine, beside one on Linux; then the demo and the tests "
-    "of the core run there. The first run downloads Python for Windows.",
+    "A node runs as a Windows service under Wine, beside one on Linux; then the demo "
+    "and the tests of the core run there. The first run downloads Python for Windows. "
+    "About 8 minutes.",
     add_options,
     run,
 )

@@ -410,7 +410,8 @@ def read_atheris_log(name: str, exit_code: int, log: str, outcome: Outcome) -> N
 
 GARBAGE = Campaign(
     "garbage",
-    "Send mutated messages, files and worst cases to a node: each must be accepted or refused.",
+    "Send mutated messages, files and worst cases to a node: each must be accepted or "
+    "refused. About 30 minutes.",
     add_garbage_options,
     run_garbage,
 )

@@ -6,6 +6,9 @@
 | the same, if the store does not return it | listed as unreadable, and added once it does |
 | the same, if its instance is hidden or its deletion is due | deleted |
 | a row without an object | its local file is uploaded again; without one it is listed as lost |
+
+A restored node does not know who owns a copy that it finds only in the bucket, until it fetches
+that study again.
 """
 
 import sqlite3

@@ -1,7 +1,18 @@
-"""`BucketKey`: the names and the bytes of objects. docs/security.md describes the format.
+"""`BucketKey`: the names and the bytes of objects.
 
 An object is a blob's file in segments that are encrypted one by one, so that a range can be read
 and verified alone.
+
+- The key has 32 bytes. A subkey is HMAC-SHA-256 of `meshpacs/s3/1/` and its purpose.
+- The objects' folder is named by the first 8 bytes of the subkey `fingerprint`, in hexadecimal.
+- The object `archive.id` marks it as the archive; while that is missing, no image counts as lost.
+  It has the folder's name, a space, and the id of the home that may write (`s3/writer` there).
+  If it has no id, the first home that was not restored from a backup adds its own.
+- A name is the instance's root and transfer syntax, padded with zeros to a multiple of 32 bytes,
+  encrypted by AES-SIV with the subkey `names`, in lower-case base32.
+- A segment is a flag byte (1 if the image was fetched), a nonce of 12 bytes, and 2 MiB of the file
+  encrypted by AES-256-GCM. Its subkey's purpose is `object/`, the root and the transfer syntax. The
+  associated data is the flag, the segment's number and the file's size, in decimal, joined by `/`.
 """
 
 import base64

@@ -2,6 +2,8 @@
 
 The thread handles only the usual case: instances of one chunk that are here, need no conversion,
 and are answered quickly. Timeouts, errors and all other messages are left to the event loop.
+
+So are all instances with TLS, with an S3 bucket, and on Windows.
 """
 
 from collections.abc import Callable, Sequence

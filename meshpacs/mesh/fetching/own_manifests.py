@@ -4,6 +4,8 @@ The manifest lists the instances that this node received directly. A new version
 somebody asks for it and there are new instances. Instances that were lost or deleted here stay in
 it, because copies at other nodes can be fetched only while a manifest lists them. It also lists
 fetched instances whose own manifest is lost everywhere (`operation/repair/manifest_recovery.py`).
+
+A read-only disk takes no new manifest, so others cannot fetch the images added since the last one.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence

@@ -1,6 +1,9 @@
 """Chooses one owner's version of a study whose owners list different contents for an instance.
 
 Whole manifests are ranked, and not single instances, so that a series never mixes two versions.
+
+Only replication fetches both versions. It stores the shown one first, so that the order of arrival
+does not decide. For the same reason a version received here replaces a copy of another owner's.
 """
 
 from collections.abc import Callable, Collection, Container

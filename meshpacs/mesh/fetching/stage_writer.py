@@ -3,6 +3,8 @@
 `add` puts a leaf into a queue. Worker threads verify and write leaves in batches, and another
 thread makes complete instances durable, several at once. The bytes that wait here are limited: if
 there are too many, the links are not read, and then the holders wait too.
+
+An interrupted fetch repeats at most 60 MiB, plus 8 MiB for each holder.
 """
 
 from collections import deque

@@ -8,6 +8,9 @@ Their SYNs open both routers, and TCP makes one connection of the two dials (RFC
 A provider that shares an IPv4 address among many customers usually chooses ports at random, which
 defeats this. Such customers often have IPv6, whose firewalls open in the same way. So after a
 failed punch, the next call reaches the relay by the other version of IP.
+
+A single dial never passed two Linux routers that reject unexpected packets, and a first packet with
+a low TTL did not help.
 """
 
 import ipaddress
@@ -51,6 +54,8 @@ IP_VERSIONS = 4, 6
 """In the order of preference."""
 
 FIRST_PORT = 1024
+"""A dishonest relay can name a false address, which then gets at most a first handshake message.
+So lower ports and private addresses are never dialled."""
 
 TEST_NETWORK = ipaddress.IPv4Network("198.18.0.0/15")
 """Addresses for test networks (RFC 2544), which stand for the internet there."""

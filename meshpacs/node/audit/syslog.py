@@ -3,6 +3,8 @@
 The log's files are the queue, and `access/syslog.json` has the position. Syslog has no
 acknowledgements, so each batch has its own connection, and counts as received when the server
 closes it without a reset. After an error the batch is sent again.
+
+`health` reports entries that have waited for an hour.
 """
 
 import socket

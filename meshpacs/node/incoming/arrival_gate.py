@@ -3,6 +3,8 @@
 It is stored as this clinic's own, as a copy, or as an addition. The gate gathers the facts for
 `ownership/attribution.py` without asking another clinic. An addition's series is marked in this
 node's manifest before its first instance is stored, so no member ever sees it as this clinic's.
+
+Only a migration's instances bypass it, because they are always this clinic's own.
 """
 
 from collections.abc import Callable, Collection, Iterable

@@ -2,6 +2,10 @@
 
 It applies the rules, such as restrictions, and writes the audit log. An `OpenStudy` applies the
 study's correction. An import contract keeps the rest of the node from reading images directly.
+
+Only a `LocalUser` gets unreleased studies, and those that lack a required consent. With the
+patient's consent to a question, its one recipient gets them too, and must not pass them on
+(`confined.py`). An owner gets its own files of a restricted study back by `read_for_owner`.
 """
 
 from collections.abc import (

@@ -1,4 +1,7 @@
-"""Finds the metadata of a study at all clinics, without fetching the images."""
+"""Finds the metadata of a study at all clinics, without fetching the images.
+
+It comes from the index, or from other holders.
+"""
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import nullcontext

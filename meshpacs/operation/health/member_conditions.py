@@ -1,6 +1,8 @@
 """`MemberConditions`: decides whether a member is fine, silent, stopped, or has a fault.
 
 The evidence comes from keepalives, answers to queries, failed dials and checks.
+
+A node whose own clock is off by over five minutes does not believe announcements of clean stops.
 """
 
 from collections.abc import Callable, Mapping

@@ -3,6 +3,10 @@
 It first tries the image's own location, as the image may be back there; then this node's backups
 whose disks are mounted; then other clinics. An unreadable image leaves the index only if a clinic
 has its study.
+
+A lost image leaves the index at once. One of several chunks in which another clinic's fetch finds
+damage is first only unreadable, so that the fetch still gets its intact chunks. For an image in an
+S3 store's cold storage only the read is repeated.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -2,6 +2,10 @@
 
 Everything is below `/s`, so that a reverse proxy need not pass on anything else of this node. The
 secret of a link follows its `#`, which browsers send to nobody.
+
+It needs no sign-in. A node that is not a meeting place answers there only while it lists a link to
+its own page, and connects browsers only with itself. Browsers that view a study together can go on
+passing images to each other after the link has ended, until their next request to the clinic.
 """
 
 import hmac

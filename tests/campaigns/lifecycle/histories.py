@@ -1,4 +1,10 @@
-"""The campaign `lifecycle`: runs random histories, and shrinks those that break a rule."""
+"""The campaign `lifecycle`: runs random histories, and shrinks those that break a rule.
+
+Faults come only between steps, and nodes stop only cleanly. Worker threads, retrievals by DICOM,
+GDT and the page's views are not covered. In the subject `hiding` each separate practice has one
+holder. In `keys`, a study whose correction a node cannot decrypt must not be shown there, and a
+clinic that may read it must get the key while an owner or holder is connected.
+"""
 
 import argparse
 import math

@@ -2,6 +2,9 @@
 
 That time is enough for a long list, or several round trips. A press may not become a click, so no
 image is requested until the browser has requested the page.
+
+The list comes from this node's index. The mesh is asked at image level only if another holder's row
+for the study differs from this node's.
 """
 
 from collections.abc import Awaitable, Callable
