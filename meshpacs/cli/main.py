@@ -43,8 +43,12 @@ GROUPS = (
 )
 """The order of groups in `meshpacs --help`. Any other group follows these."""
 
-FIRST_STEPS = ("setup", "status", "find", "fetch", "invite", "join")
-"""The commands that a newcomer needs. `meshpacs --help` lists them before the groups."""
+FIRST_STEPS = (
+    "setup", "init", "import", "user", "up", "down",
+    "status", "health",
+    "invite", "config", "join", "find", "fetch", "help",
+)  # fmt: skip
+"""The README's commands, and the checks. `meshpacs --help` lists them before the groups."""
 
 HOME_HELP = (
     "The node's data directory. Default: $MESHPACS_HOME, a folder in your user "

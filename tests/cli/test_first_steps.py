@@ -1,5 +1,8 @@
 """What a newcomer meets at the terminal: the help, hints and completion."""
 
+import re
+from pathlib import Path
+
 import pytest
 import trio
 from click.shell_completion import ShellComplete
@@ -22,17 +25,15 @@ def names_under(title, text):
     return [line.split()[0] for line in lines if not line.startswith("   ")]
 
 
-def test_help_begins_with_the_commands_of_a_newcomer(capsys):
+def test_help_begins_with_the_commands_of_the_readme(capsys):
+    readme = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
+    shown = set(re.findall(r"(?m)(?:^    |`)meshpacs (\w+)", readme))
     run(["--help"])
     beginning = capsys.readouterr().out.partition("Node:")[0]
-    assert names_under("First steps", beginning) == [
-        "setup",
-        "status",
-        "find",
-        "fetch",
-        "invite",
-        "join",
-    ]
+    first_steps = names_under("First steps", beginning)
+    assert first_steps[0] == "setup"
+    assert set(first_steps) == shown | {"status", "health"}
+    assert {"init", "up", "import", "find"} <= shown
 
 
 def test_all_pages_are_listed_in_the_manuals_order(capsys):
