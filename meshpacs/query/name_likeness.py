@@ -1,4 +1,7 @@
-"""Says how alike two names are. `same_person.py` decides what that means for their patients."""
+"""Says how alike two names are. `same_person.py` decides what that means for their patients.
+
+Only names in Latin letters can be mistyped. Newborns' names are neither mistyped nor variants.
+"""
 
 import unicodedata
 from contextlib import suppress

@@ -2,6 +2,10 @@
 
 Members get the text and parse it themselves. The origin sends `PatientAge:61..` for
 `PatientAge:>60`, so that the syntax on the wire need not grow with what users type.
+
+Outside quotes, it also rewrites pasted dashes and quotes, `or`, `Modality=MRI`, `Modality:CT,MR`,
+`PatientAge:40-49`, and typed dates, which need a year of four digits. It refuses a comparison
+without an attribute, and a lower-case `not`.
 """
 
 import re

@@ -1,4 +1,9 @@
-"""Reads dates: `2026-12-28`, `28.12.26`, `28122026`, `12/28/2026`, `28 Dec 2026`, `tomorrow`."""
+"""Reads dates: `2026-12-28`, `28.12.26`, `28122026`, `12/28/2026`, `28 Dec 2026`, `tomorrow`.
+
+A date without a year or century is the nearest such day, but the next one for an appointment, an
+absence or the end of a collection. A birth date needs its year, and its century if two are
+possible.
+"""
 
 import re
 import unicodedata

@@ -1,4 +1,8 @@
-"""Reads lists: `PACS,ARCHIVE`, an entry in each line, or `["North", "South"]` as in TOML."""
+"""Reads lists: `PACS,ARCHIVE`, an entry in each line, or `["North", "South"]` as in TOML.
+
+A member's name with a comma is one entry even without quotes, as is each name or address in a TOML
+list.
+"""
 
 import re
 import tomllib

@@ -1,4 +1,9 @@
-"""Reads modalities. Users say MRI and PET, but devices and images have the codes MR and PT."""
+"""Reads modalities. Users say MRI and PET, but devices and images have the codes MR and PT.
+
+A search for a name such as `XR` finds all its codes, and the name itself. `dicom find` sends only
+the codes, unless the name is in double quotes. A worklist entry with an unknown code causes a
+warning.
+"""
 
 import re
 

@@ -1,4 +1,8 @@
-"""Reads speed limits such as `mon-fri 08:00-18:00 2 Mbit/s`, and applies them."""
+"""Reads speed limits such as `mon-fri 08:00-18:00 2 Mbit/s`, and applies them.
+
+An ambiguous rate in config.toml does not stop the node: its comma or point is a decimal mark,
+except that `,000` means thousands. `config check` shows how it is read.
+"""
 
 import math
 import re

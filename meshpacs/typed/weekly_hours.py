@@ -1,4 +1,7 @@
-"""Reads days and hours in free text: `Mon-Fri 8:00-18:00, sat`, `weekdays 8 to 6pm`."""
+"""Reads days and hours in free text: `Mon-Fri 8:00-18:00, sat`, `weekdays 8 to 6pm`.
+
+Hours that pass midnight belong to the day on which they begin. Days without hours are whole days.
+"""
 
 import re
 from collections.abc import Iterable, Iterator

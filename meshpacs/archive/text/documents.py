@@ -1,4 +1,10 @@
-"""A *document* has the distinct values of all attributes of one series, at any depth."""
+"""A *document* has the distinct values of all attributes of one series, at any depth.
+
+It leaves out PDF files, pixels, binary values, the Original Attributes Sequence, values above 1 MiB
+(4 KiB if their type is unknown), and text beyond a series' first 4 million characters. A missing
+Patient's Age is calculated from the birth date. A private attribute has the tag that is in the
+files.
+"""
 
 import base64
 import math

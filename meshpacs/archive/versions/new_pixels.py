@@ -15,6 +15,8 @@ hides an acquired image, while a needless wait costs one click. So these version
 - an earlier version that the active one's sender sends again.
 
 The first two may show something new, so they also reopen a reported study.
+
+Under a legal hold, and with `archive.corrections = "ask"`, all new pixels wait.
 """
 
 import re

@@ -4,6 +4,9 @@ An owner shows its own version, and any other clinic the one that it has fetched
 instances that only a co-owner has get that version's patient by the rule `OwnPatient`. Its table
 stores records of files, and not the patient, so that the rule follows a correction in the same
 transaction. The node derives the table from the manifests, also after a restore or a rebuild.
+
+Two owners' versions conflict only if they have different pixels, name two people, or have different
+Patient IDs and no birth date. Images of another person never get the owner's patient.
 """
 
 import json

@@ -6,6 +6,10 @@ study. The study itself is not fetched.
 The attachment of a scheduled examination is a new study with its accession number. It does not get
 the entry's Study Instance UID: a study has the patient and date of its first instance, and an entry
 can still be changed, cancelled or given to another patient.
+
+Another clinic's study takes no attachment if its patient is restricted, or its Patient ID has no
+issuer. If that clinic undoes a correction before it has fetched the attachment, the attachment
+keeps the corrected patient.
 """
 
 from collections.abc import Container, Iterable, Sequence

@@ -2,6 +2,8 @@
 
 A referral is a study of its own, with the patient and the accession number that its entry had when
 it was attached. It follows by an ordinary correction, which is audited and can be undone.
+
+If both values change at once, the entry is another examination, and the referral stays.
 """
 
 from meshpacs.archive.index.stored_corrections import MANUFACTURER

@@ -3,6 +3,8 @@
 A kept search is for one patient or study. It ends when each clinic has itself answered once, its
 answer has no gap, and the studies are here. Its user sees that until it expires. It never uses
 emergency access.
+
+It pauses while its patient is restricted here.
 """
 
 import secrets

@@ -4,6 +4,11 @@ It also repeats the kept searches, and fetches their studies in the same way.
 
 The plans are derived from the worklist and today's new studies, and are rebuilt after a restart.
 `prefetch.json` has the state that cannot be derived. It names studies, and no patients.
+
+Imports, migrations, uploads, STOW-RS and C-MOVE start no prefetch. Restricted studies are never
+prefetched, even with emergency access. Priors yield to transfers that users wait for, go before
+replication, and leave 1 GiB free beyond `archive.keep_free_mib`. Both clinics audit them under the
+user `prefetch`; an entry with that description and a clinic as its user is a repair.
 """
 
 from collections import deque

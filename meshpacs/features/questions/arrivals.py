@@ -1,4 +1,8 @@
-"""`Arrivals`: fetches the studies of received questions, and sends the alerts."""
+"""`Arrivals`: fetches the studies of received questions, and sends the alerts.
+
+An alert names only the clinic and the urgency. Images that would leave less than 1 GiB free are
+fetched only when a user opens them.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -3,6 +3,9 @@
 A node repeats its message until the other one acknowledges it, and acknowledges only what is on its
 disk. A repeated message changes nothing, so a question arrives once. Current questions are also
 repeated every hour and over a new link, as either node may have been restored from a backup.
+
+An undelivered question is given up after 30 days. A restored receiver gets current questions back,
+but not its lost answers. A restored sender gets answers back, but not its lost questions.
 """
 
 from collections.abc import Callable

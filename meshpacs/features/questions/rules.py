@@ -1,4 +1,12 @@
-"""`QuestionRules`: which studies a question may open, and which decisions end it (PROTOCOL 18)."""
+"""`QuestionRules`: which studies a question may open, and which decisions end it (PROTOCOL 18).
+
+A third clinic's study can be sent only to a clinic that may browse its owner's studies.
+
+A question is withdrawn by a restriction, and by a correction to another person, but not by a
+confirmed merge or new Patient ID. A typed new ID withdraws a confined one, as the consent may be
+another person's. Opt-in withdraws unanswered ones without consent, and blocking a clinic those of
+the last 30 days. A question stays if the other clinic leaves, and does not go to its successor.
+"""
 
 from itertools import product
 

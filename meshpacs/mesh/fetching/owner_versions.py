@@ -4,6 +4,10 @@ Whole manifests are ranked, and not single instances, so that a series never mix
 
 Only replication fetches both versions. It stores the shown one first, so that the order of arrival
 does not decide. For the same reason a version received here replaces a copy of another owner's.
+
+A clinic that is no owner gets the patient that its search has listed, unless it stores the
+other version or cannot reach the listed one. If both owners have identical files, its copy has no
+Issuer of Patient ID. A confirmed match with either owner's patient gives the study a local ID.
 """
 
 from collections.abc import Callable, Collection, Container

@@ -1,4 +1,8 @@
-"""Which priors are prefetched, and in which order. Nodes and the simulator run these rules."""
+"""Which priors are prefetched, and in which order. Nodes and the simulator run these rules.
+
+The same body region comes first, then the newer study. The region comes from Body Part Examined,
+and from English and German words in the descriptions.
+"""
 
 from collections.abc import Callable, Collection, Iterable
 from typing import TypeVar

@@ -2,6 +2,9 @@
 
 A decision keeps the patients that staff have judged. Whom it is about today is worked out from
 those and from the notes, so the undo of a change takes the decision back to the former ID.
+
+A decision follows a merge or a change by the practice software. It follows any other correction,
+even another clinic's, only if the issuer, a full name and a real birth date stay.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping

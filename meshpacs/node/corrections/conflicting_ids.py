@@ -1,4 +1,8 @@
-"""`ConflictingIds`: settles a study that is here under two clinics' Patient IDs of one person."""
+"""`ConflictingIds`: settles a study that is here under two clinics' Patient IDs of one person.
+
+*Use the first* links nothing: this clinic's version then outlasts the other owner's erasure, and
+that owner is told so.
+"""
 
 from meshpacs.archive.versions.two_ids import TwoIds
 from meshpacs.common.errors import LocalFault

@@ -2,6 +2,10 @@
 
 Another owner's decision does not change this clinic's version of a study, so staff must hear of it.
 Only the signed notes are used, since an importer may never get the other owner's manifest.
+
+If the other owner has erased the study as misfiled, and the files have its issuer, no other clinic
+finds this version until its patient is corrected. After the loss of the index, a co-owner's
+correction from release 0.8.0 or earlier no longer applies, and is a dispute too.
 """
 
 from collections.abc import Collection, Iterator

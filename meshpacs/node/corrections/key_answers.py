@@ -3,6 +3,9 @@
 A member gets them if it may have the study's images, or has them as an owner. An importer of a CD
 may be unknown to the other owner, so it proves that it has the pixels. A proof of the patient's
 name would not do: whoever received it could try names until one fits.
+
+Recompressed pixels prove nothing. Their importer gets the key only as a known owner; otherwise its
+version stays uncorrected, and *To do* does not list the correction.
 """
 
 import hmac

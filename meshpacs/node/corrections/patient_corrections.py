@@ -1,6 +1,13 @@
 """`PatientCorrections`: corrects a patient's name, Patient ID, birth date and sex by hand.
 
 `archive/versions/corrected_version.py` applies a correction; `corrections.py` publishes it.
+
+A correction also applies to the study's later images. After an undo, what was added meanwhile, such
+as reports, gets the patient of the other images. An undo leaves two patients if the study came with
+two, and may do so if it was fetched again since the correction.
+
+A study that goes to another patient leaves its worklist entry, order and work items with the former
+one, under a new Study Instance UID. So does a new Patient ID, unless it is linked or announced.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

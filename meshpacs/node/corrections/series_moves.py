@@ -3,6 +3,8 @@
 The target gets rewritten copies with new UIDs, and then the originals are erased. So all members,
 also those of earlier releases, serve ordinary instances. `moves.json` has each move from before its
 first copy, so that it can be continued after a crash, and undone.
+
+The erasure cannot be stopped without undoing the move. Private measurements move with the images.
 """
 
 from collections.abc import Collection, Sequence

@@ -1,6 +1,9 @@
 """Says which choices among a study's versions would undo or redo the correction of its patient.
 
 Such a choice needs the role that a correction needs. The functions are for worker threads.
+
+A choice between pixels keeps the correction. Without duplicates, "first" undoes it and "newer"
+applies it again.
 """
 
 from collections.abc import Iterable

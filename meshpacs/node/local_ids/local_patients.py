@@ -18,6 +18,9 @@ images costs more, so the study stays out. But it is an `OrderQuestion` for staf
 have answered, a search or retrieval that finds nothing else fails.
 
 An own study that was deleted to make room counts like one that is here.
+
+Two people who were examined here under one ID without an order are both meant, and *To do* asks
+staff to correct one. A former name of the clinic in a migrated archive is no other institution.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

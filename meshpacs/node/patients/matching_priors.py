@@ -2,6 +2,9 @@
 
 A match is derived from the answers to one request, and is never stored. `Person.has` does not know
 of it, so whatever discloses, restricts or erases studies still needs a decision of staff.
+
+docs/patient-matching.md has the conditions. Accents and ideographs must be equal where both names
+have them. Linked or merged IDs count as one patient. Matches are not transitive.
 """
 
 from collections.abc import Iterable, Sequence

@@ -8,6 +8,9 @@ one with this full name whose birth date is missing or nearly equal. A given nam
 mistyped is a twin's if the sexes differ.
 
 Within one study, instances whose patients differ only in the issuer are of one person.
+
+Patients of opposite sexes are never similar. A study with a wholly different given name is alone in
+doubt: until staff confirm it, a link from the practice software with only the Patient ID fails.
 """
 
 from collections.abc import Iterable

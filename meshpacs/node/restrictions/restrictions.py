@@ -2,6 +2,10 @@
 
 The table of restricted patients decides what other members see of this archive. Signed notes about
 the studies are derived from it, and make other members hide and remove their copies.
+
+A restriction also covers studies that were deleted here, studies without a Patient ID that staff
+have confirmed, and other clinics' additions. It outlasts a restore, a handover, an unlinking, and a
+study's new ID or issuer. It never covers a study that is corrected to another person.
 """
 
 from collections.abc import Collection, Iterable

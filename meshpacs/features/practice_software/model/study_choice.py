@@ -2,6 +2,9 @@
 
 The report must name both the study and its patient. The caller looks up the studies with the UIDs
 and accession numbers of its `Clues`, and `choose_study` decides among them.
+
+A report waits for staff if its patient is doubtful, unless it has the study's Patient ID and the
+same placeholder name.
 """
 
 from collections.abc import Collection, Mapping

@@ -1,4 +1,9 @@
-"""Reads the part of a study that this clinic has received, about which results are sent."""
+"""Reads the part of a study that this clinic has received, about which results are sent.
+
+A co-owner's images and reports cause no result, unless this clinic has ordered the study. No result
+is sent for a study that has one person under two unlinked Patient IDs. One without an order waits
+for staff if another study with its ID is no certain prior, unless a further one has the same name.
+"""
 
 from meshpacs.common.structs import Frozen
 from meshpacs.dataset.attributes import Record, stripped_text, tag_of

@@ -1,4 +1,8 @@
-"""A user's search in the study list, and the filters that users keep."""
+"""A user's search in the study list, and the filters that users keep.
+
+A kept filter has no name or ID. *Ours* includes own studies that were deleted here, whose holders
+are asked at each reload. `where=here` lists the whole archive, with other clinics' copies.
+"""
 
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,4 +1,9 @@
-"""Finds this clinic's studies whose patient data disagree, within one or under one ID."""
+"""Finds this clinic's studies whose patient data disagree, within one or under one ID.
+
+One item covers all studies from before an update, or from a migration, bulk import or handover. A
+dismissed doubt about these returns with that patient's next study. A study with two names is found
+by both, and listed with those of its first series.
+"""
 
 from collections.abc import Iterator
 from itertools import combinations

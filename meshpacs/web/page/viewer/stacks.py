@@ -1,4 +1,8 @@
-"""Arranges the instances of a study as series, in the order in which they are looked at."""
+"""Arranges the instances of a study as series, in the order in which they are looked at.
+
+Slices are ordered by position, and a Siemens mosaic stays one picture. `dimensions.js` splits a
+series with several images at one position; one of more than 600 instances only when it is opened.
+"""
 
 import re
 from collections import defaultdict

@@ -1,4 +1,7 @@
-"""The view "Scheduled": the modality worklist with its progress and priors, and its form."""
+"""The view "Scheduled": the modality worklist with its progress and priors, and its form.
+
+A refresh asks other clinics for priors only after a change here, or every ten minutes.
+"""
 
 import hashlib
 from collections.abc import Mapping, Sequence

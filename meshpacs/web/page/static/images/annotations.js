@@ -1,4 +1,10 @@
-/** Draws annotations on a picture, and knows the presentation states of a study. */
+/**
+ * Draws annotations on a picture, and knows the presentation states of a study.
+ *
+ * An image's newest state also sets its window (unless the user has), rotation, flip, inversion and
+ * shutter, but no displayed area or bitmap shutter. States are left out, with a notice, if their clinic
+ * does not answer, they are another patient's, or there are thousands.
+ */
 
 import { modality, number, shutter, suggestedWindows, text } from "./attributes.js";
 import { isolate } from "./labels.js";

@@ -1,4 +1,9 @@
-/** Shows what is no stack of images: reports, ECG and PDF; other objects by their name. */
+/**
+ * Shows what is no stack of images: reports, ECG and PDF; other objects by their name.
+ *
+ * A report begins with its state, and a key object note has a button for each image. A video that the
+ * browser cannot play can be downloaded by staff.
+ */
 
 import { inlineBytes, items, meaning, referencesIn, text, values } from "./attributes.js";
 import { ecg } from "./ecg.js";

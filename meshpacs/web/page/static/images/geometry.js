@@ -1,4 +1,9 @@
-/** Computes distances, angles, pixel values and ellipses. A point is a column and a row from a corner. */
+/**
+ * Computes distances, angles, pixel values and ellipses. A point is a column and a row from a corner.
+ *
+ * An ellipse gives the area, and the mean and standard deviation of the pixels whose centres are inside
+ * it.
+ */
 
 import { items, number, numbers, spacing, text } from "./attributes.js";
 import { modalityValue } from "./drawing.js";

@@ -1,4 +1,10 @@
-/** Chooses what the panes show at first: radiographs and mammograms in their usual places, and priors. */
+/**
+ * Chooses what the panes show at first: radiographs and mammograms in their usual places, and priors.
+ *
+ * Two radiographs open side by side, the frontal or right one first. A mammography has CC above MLO, and
+ * the right breast on the left. A prior opens with the series most like the one shown, which keeps its
+ * slice and window. Two CTs share their window. Closing a prior brings the pane's former series back.
+ */
 
 import { sideAndView, values } from "./attributes.js";
 import { isParallel } from "./planes.js";

@@ -1,4 +1,10 @@
-/** Writes the texts on a picture: whose image it is, what it shows and how. */
+/**
+ * Writes the texts on a picture: whose image it is, what it shows and how.
+ *
+ * An animal gets no orientation letters, because its axes depend on the body part. A pane says "Prior" for
+ * an older study of the timeline's patient, and "Comparison" for any other. It names the owner, if that is
+ * known.
+ */
 
 import { bValue, edgeLetters, markerText, number, sideAndView, turnedEdges } from "./attributes.js";
 import { sliceLocation } from "./planes.js";

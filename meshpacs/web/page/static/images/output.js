@@ -1,4 +1,9 @@
-/** Saves or prints what pictures show, with their annotations, measurements and labels. */
+/**
+ * Saves or prints what pictures show, with their annotations, measurements and labels.
+ *
+ * Each picture is recorded in the audit log. A printout has up to 24, six to a page, and no videos or
+ * PDFs.
+ */
 
 const SHARPNESS = 2; // pixels of the file for one of CSS
 const BORDER = { x: 90, y: 24 }; // around the image, for the labels of measurements

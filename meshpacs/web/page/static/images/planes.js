@@ -1,4 +1,9 @@
-/** Where slices are in the patient (PS3.3 C.7.6.2.1.1), where they cut each other, and where some are missing. */
+/**
+ * Where slices are in the patient (PS3.3 C.7.6.2.1.1), where they cut each other, and where some are missing.
+ *
+ * A gap counts only if both the positions and the Instance Numbers have it. Slices that are missing at an
+ * end leave none; only the modality's MPPS reveals them.
+ */
 
 import { number, numbers, spacing, text, values } from "./attributes.js";
 
