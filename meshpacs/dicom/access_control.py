@@ -5,6 +5,9 @@ One rule watches the devices. A listed title or host is a problem once the same 
 C-MOVEs. The problem ends when that request succeeds, the node's settings would let it succeed, or
 the device gives up. Images that do not arrive cost more than a needless alert, so a caller that
 only may be a listed device counts, too, while that device is silent.
+
+A device has given up if it has not tried for three days. Refused images are settled by an
+association that stores all its images, and an undelivered C-MOVE by the next one that arrives.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -2,6 +2,9 @@
 
 A value that can mean only one thing is rewritten, such as the weight 71,5. Any other invalid value
 is left out and reported, but the patient stays scheduled. Names and identifiers are never changed.
+
+Likewise, `female` becomes `F`, `MRI` becomes `MR`, and long descriptions are cut. A modality such
+as `XRAY` stays, because it fits several codes.
 """
 
 import re

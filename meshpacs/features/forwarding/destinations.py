@@ -2,6 +2,9 @@
 
 Each function reports the destination's answers to its `Round`, and raises a `MeshError` if the
 other instances are to be tried again after a pause.
+
+An AE that is out of resources (A7xx, 0213) is retried without end. A duplicate (0111) counts as
+sent, unless the AE is another clinic's.
 """
 
 import hmac

@@ -1,4 +1,10 @@
-"""`RuleSender`: works out what is due under one rule, and sends it, one study at a time."""
+"""`RuleSender`: works out what is due under one rule, and sends it, one study at a time.
+
+A study that must stay inside the clinic never goes to another clinic's AE, even with
+`inside_clinic`. A result with neither images nor an order here is held, unless the rule names its
+sender. After a restore, studies wait for the members' notes, except new ones under a rule with
+`inside_clinic`; those that were waiting at the backup may be sent twice.
+"""
 
 from collections.abc import Collection, Iterable, Iterator
 from hashlib import sha256

@@ -2,6 +2,17 @@
 
 Ownership comes first: in doubt an image is this clinic's, because another clinic's erasure must
 never remove an examination that was made here.
+
+The node decides on receipt, without waiting for another clinic. `arrival_gate.py` gathers the
+evidence. A sender has got a study if one of the last 20,000 entries of the audit log says so. It
+has examined if it sent the first image of one of this clinic's last 100 examinations, or of the
+last 100 of that modality, from a device with the same model, serial number and Station Name. An
+image is recent for three days.
+
+An addition gets its study's Issuer of Patient ID. If the study is restricted or erased, the
+addition is hidden at once, and storage commitment for it fails. A result that arrives before its
+study is this clinic's, with its issuer, while the node asks the others for the images for three
+days.
 """
 
 from enum import Enum, auto
@@ -77,7 +88,7 @@ class SenderSigns(Frozen, kw_only=True):
 
 
 def sender_of(signs: SenderSigns) -> Sender:
-    """The kind of a sender that is not shared. docs/dicom.md lists these rules."""
+    """The kind of a sender that is not shared."""
     if signs.has_got_study:
         return Sender.WORKSTATION
     if signs.is_ae and signs.is_restricted and not signs.sends_image:
@@ -122,7 +133,7 @@ class Arrival(Frozen, kw_only=True):
 
 
 def attribute(arrival: Arrival) -> Attribution:
-    """Whose instance it is. The table in docs/dicom.md has the same order."""
+    """Whose instance it is. The first rule that fits applies."""
     if arrival.is_own_study:
         return Attribution.OWN
     has_got_study = arrival.sender in (Sender.WORKSTATION, Sender.SHARED)

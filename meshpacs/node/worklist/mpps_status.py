@@ -2,6 +2,9 @@
 
 Entries are never changed, because their files may belong to a RIS. Their state is computed from the
 steps whenever the worklist is read, even by commands while the node is off.
+
+After "Incorrect worklist entry selected" an entry is scheduled again. If staff or an order have
+made it, it gets a new Study Instance UID.
 """
 
 import json
