@@ -79,7 +79,8 @@ class Node:
         `limit` the highest number of matches.
 
         Each Patient ID means this clinic's patient, if it has one with that ID. Warns if different
-        people in the result still share an ID of the search.
+        people in the result still share an ID of the search. Clinics beyond `ttl` are `unheard`,
+        but cause no warning.
 
         Raises:
             LocalFault: a keyword, a value, the level, the TTL, the text or the limit is wrong.
@@ -126,6 +127,9 @@ class Node:
         study. `progress=tqdm` shows how many instances the node has fetched. The data sets are
         those that workstations get, so a corrected study has nothing of a former patient.
 
+        The generator keeps one instance in memory, and has a connection to the node until it ends
+        or is closed. The study stays in the node's cache.
+
         Raises:
             Unavailable: no clinic shows the study, or some of its instances cannot be fetched.
         """
@@ -158,6 +162,9 @@ class Node:
         """Store a data set, a file, a folder or a zip file, or several. Warns if any is refused.
 
         As with STOW-RS, a result in another clinic's study becomes an addition to that study.
+        A generator is slower than a list: each item is stored before the next is requested.
+        A data set without `file_meta` is written as Explicit VR Little Endian. It is refused if
+        that would change its pixels, or if its character set lacks one of its letters.
 
         Raises:
             LocalFault: a path is in a node's home, backup or export, which must be imported.

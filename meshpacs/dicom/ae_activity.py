@@ -18,9 +18,11 @@ class AeActivity(Frozen):
     """The last events of one entry. A time is 0 if none is known."""
 
     last_contact_us: Micros
-    """When the AE was last served."""
+    """When the AE was last served. Here and in the next two, 0 means that no time is known."""
     last_study_us: Micros
+    """When it last stored an image."""
     last_refusal_us: Micros
+    """When it was last refused."""
     refused_host: str
     refused_why: str
     """Why the AE was last refused: the `refusal` of a recent caller, such as `address`."""

@@ -66,8 +66,6 @@ SETTINGS = """\
 
 - Add it with `meshpacs dicom ae add … --prefer ImplicitVRLittleEndian`. With `--move` it accepts
   explicit VR, but reads it as implicit.
-- The version of Debian 12 crashes after each association, with any server. The data has been
-  transferred by then, but results of queries are not printed.
 
 **pixelmed**
 

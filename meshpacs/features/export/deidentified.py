@@ -1,6 +1,8 @@
 """`DeidentifiedMedium`: an export whose files, DICOMDIR and pictures all come from a review.
 
 It never sees an original, so neither of its indexes can name the patient.
+
+The zip file has the layout of an export for the patient, but names neither patient nor clinic.
 """
 
 from collections.abc import Sequence

@@ -26,8 +26,10 @@ class Completeness(StrEnum):
     UNKNOWN = "unknown"
     """The listing has not ended."""
     PROVEN = "proven"
+    """The queries by date and by patient have found exactly the studies of the first answer."""
     UNPROVEN = "unproven"
-    """The source cuts off, narrows or ignores queries. Some studies may be out of reach."""
+    """The source cuts off, narrows or ignores queries, or has more than 20,000 studies. Some
+    studies may be out of reach."""
     CUT_OFF = "cut_off"
     """An answer was cut off, and could not be divided."""
 

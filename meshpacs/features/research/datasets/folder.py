@@ -3,6 +3,9 @@
 An export owns only the files that `SHA256SUMS` lists, and those in the journal of an interrupted
 one. It removes a file because a release has withdrawn or replaced its study, never because the node
 lacks it: the node may come from a backup.
+
+The user's own files in the folder of a withdrawn study stay, and are listed. An edited table is
+kept under a name such as `series-edited-1.csv`.
 """
 
 import os

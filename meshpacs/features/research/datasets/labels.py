@@ -1,4 +1,7 @@
-"""The form of labels, and tables of them as spreadsheets save them."""
+"""The form of labels, and tables of them as spreadsheets save them.
+
+A study keeps its labels if its clinic replaces it with a new version.
+"""
 
 import re
 import unicodedata
