@@ -1,4 +1,8 @@
-"""`ImportedDecisions`: finds tables of decisions in an import, and sends them to the node."""
+"""`ImportedDecisions`: finds tables of decisions in an import, and sends them to the node.
+
+An export whose table is missing or has lost rows is refused, unless the command names the table,
+too. A part of an export, such as `PART0001`, uses the export's table.
+"""
 
 import os
 from collections import Counter

@@ -12,6 +12,9 @@ A clinic with an authority of its own replaces `node.key` and `node.pem`. A runn
 folder every `POLL_S` and applies a change whole; a file with an error is logged and not applied.
 
 TLS is set up as BCP 195 (RFC 8996, RFC 9325) and its DICOM profile (PS3.15 B.12) require.
+
+The page's authority can vouch only for the names and addresses that it was made for. So a renewal
+keeps it, and a further host name replaces it.
 """
 
 import socket

@@ -1,6 +1,9 @@
 """One-time codes of authenticator apps (TOTP, RFC 6238), and remembered browsers that skip them.
 
 SHA-1, six digits and 30 seconds are the only parameters that all common apps support.
+
+A code works once. A reset or a new password ends the remembering. Users keep their second factor
+when `web.second_factor` is turned off; while it is on, nobody can be exempted.
 """
 
 import hashlib

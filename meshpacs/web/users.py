@@ -45,9 +45,11 @@ class UserRole(StrEnum):
     VIEWER = "viewer"
     """May search and view images."""
     STAFF = "staff"
-    """May also upload, attach, download, export, send and share."""
+    """May also upload, fetch, attach, download, export, send and share; save annotations; link
+    Patient IDs, record consents and settle *To do*; schedule; ask, answer, publish and label."""
     ADMINISTRATOR = "administrator"
-    """May also correct patients, and manage users, modalities and the mesh."""
+    """May also correct, restrict, hold and erase; decide research requests; read the audit log;
+    and manage settings, users, tokens, modalities and the mesh."""
 
     def includes(self, other: "UserRole") -> bool:
         """Whether this role has all the rights of the other one."""

@@ -2,6 +2,9 @@
 
 It simulates some minutes of each mesh, and scales them. Two lists stand for all: if every clinic
 has one, a clinic sends on average what one list costs the whole mesh. The same holds for searches.
+
+The figures leave out encryption, TCP and IP, and that a change also alters the holders' answers. A
+list of unread studies, limited readers, and idle links behind routers cost more.
 """
 
 from collections import Counter

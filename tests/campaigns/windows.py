@@ -1,4 +1,9 @@
-"""The campaign `windows`: a node runs as a service under Wine, in a mesh with a node on Linux."""
+"""The campaign `windows`: a node runs as a service under Wine, in a mesh with a node on Linux.
+
+It covers the service, C-STORE with kills, C-GET, DICOMweb, the page, import, fetch, replication,
+erasure, backups to a share's path, private ACLs and the demo. Wine cannot show the inheritance of
+ACLs, a second user, or the stop at shutdown. PowerShell and mDNS are not tried.
+"""
 
 import argparse
 import json

@@ -3,6 +3,9 @@
 One study at a time is in memory. One that was deleted here is fetched, written and deleted again,
 as the disk may not have room for them all. A study that the folder has in its present state is
 skipped, so the same export continues after an interruption, and later brings the folder up to date.
+
+A repeated export removes erased studies, rewrites missing files, and keeps files that the archive
+has lost. Both the former and the new owner can export a study that was handed over.
 """
 
 import hashlib

@@ -4,6 +4,11 @@ Two clinics may give one Patient ID to two people, so a row names its patient, a
 an ID that belongs to another person here. A consent or a link lets studies leave the clinic, and a
 table that comes with a folder may be from anybody's CD. So such a table gives consents and links
 only to new Patient IDs.
+
+Restrictions and opt-outs apply before the first image is stored, legal holds after the last. A link
+or rejected match yields to the opposite decision of staff here. No import ends a restriction, an
+opt-out or a legal hold. Studies that were unreleased, undecided or without consent stay inside the
+clinic.
 """
 
 import time

@@ -1,4 +1,7 @@
-"""Writes a DICOMDIR: the tree of patients, studies, series and files of a medium (PS3.3 F)."""
+"""Writes a DICOMDIR: the tree of patients, studies, series and files of a medium (PS3.3 F).
+
+A Patient ID, Study Date or Study Time that the images lack stays empty, against the standard.
+"""
 
 import struct
 from collections.abc import Iterator, Sequence

@@ -2,6 +2,8 @@
 
 Queries have a quota of their own, so that images cannot keep them out. Fetches and copies share
 the configured limits, and copies always leave a part of each limit to the users who wait.
+
+Relayed traffic has about 6 % of overhead, and each byte enters and leaves the server.
 """
 
 import math

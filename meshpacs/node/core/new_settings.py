@@ -1,4 +1,7 @@
-"""The settings of a new node: from its options, a prepared config.toml, and the defaults."""
+"""The settings of a new node: from its options, a prepared config.toml, and the defaults.
+
+An option, or the invite of a separate practice, replaces a prepared value with a warning.
+"""
 
 import shutil
 from collections.abc import Mapping

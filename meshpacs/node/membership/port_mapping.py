@@ -2,6 +2,8 @@
 
 It asks by NAT-PMP (RFC 6886), and then by UPnP. A node that listens on loopback only asks nobody.
 Nor does one that has `mesh.advertise` without `mesh.map_advertised_port`.
+
+PCP is not supported. Some routers grant only permanent mappings, which stay behind after a crash.
 """
 
 import ipaddress

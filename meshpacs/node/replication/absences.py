@@ -1,4 +1,9 @@
-"""`Absences`: says what absent clinics hide from a search, now and in the coming week."""
+"""`Absences`: says what absent clinics hide from a search, now and in the coming week.
+
+An absence is never covered during emergency access, since restricted studies have no copies; nor
+for a search by the absent clinic's issuer, by cached copies, or above 100 members. The time of
+return is an estimate from usual hours and announcements.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

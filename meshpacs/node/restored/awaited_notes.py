@@ -7,6 +7,9 @@ contrast, a node that was only switched off knows its own decisions, and answers
 A member that has stopped cleanly is not awaited while that stop is believed. The backup's own
 record of the stop may be outdated, so it counts only after another member's notes and roster have
 arrived. An administrator can end the wait for all members.
+
+Copies, emergency access, share links, forwarding, older results, questions, reports for other
+clinics and prefetch all wait. Until an absent member has answered, erased images are not deleted.
 """
 
 from collections.abc import Callable, Collection

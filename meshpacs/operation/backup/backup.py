@@ -3,6 +3,9 @@
 Files and SQLite databases are copied first, then the index, then the images that it lists, so the
 backup has every image that a database refers to. If images are deleted meanwhile, the rest is
 copied again. An interrupted backup leaves the previous one intact, and the next one resumes.
+
+A folder whose path has ever held an encrypted backup gets a new plain one only with `--plain`. An
+existing backup keeps its coding: a plain one cannot be converted.
 """
 
 import os

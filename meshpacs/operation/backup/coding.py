@@ -1,4 +1,7 @@
-"""How a backup names and stores its files: as they are, or encrypted like the objects in S3."""
+"""How a backup names and stores its files: as they are, or encrypted like the objects in S3.
+
+While an encrypted backup is in use, `backup.work/` takes about twice the size of the index.
+"""
 
 import errno
 import os

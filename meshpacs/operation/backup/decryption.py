@@ -1,6 +1,8 @@
 """Writes a plain copy of an encrypted backup, or of one file in it.
 
 Users need that copy to take files out by hand, or to read the backup with `meshpacs import`.
+
+The images are decrypted even if `backup.json` is damaged.
 """
 
 from itertools import chain

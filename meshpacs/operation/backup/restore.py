@@ -1,4 +1,8 @@
-"""`restore` puts a backup into an empty home; `check` verifies a backup."""
+"""`restore` puts a backup into an empty home; `check` verifies a backup.
+
+Images that are in a bucket are copied to the disk only if the whole backup takes at most half of
+the free space.
+"""
 
 import json
 import shutil

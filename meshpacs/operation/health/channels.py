@@ -1,4 +1,8 @@
-"""Delivers one message by mail or to a webhook. Calls block, and raise unless it is accepted."""
+"""Delivers one message by mail or to a webhook. Calls block, and raise unless it is accepted.
+
+The formats follow the services' documentation. Teams accepts a request before its workflow runs. A
+token of ntfy is written `https://:TOKEN@host/topic`.
+"""
 
 import smtplib
 import socket

@@ -1,4 +1,7 @@
-"""Decides which of the other clinics' problems begin and end an alert (`notify.all_clinics`)."""
+"""Decides which of the other clinics' problems begin and end an alert (`notify.all_clinics`).
+
+Each clinic and kind has one alert, which ends only when that clinic reports the end.
+"""
 
 from meshpacs.common.problems import Problem
 from meshpacs.operation.health.clinic_findings import KIND_OF_VERDICT

@@ -2,6 +2,8 @@
 
 It sends no messages. The file also keeps the `Outages` for the verdicts. A crash loses the last
 ten minutes of the counts.
+
+Events that `log.level` keeps out of the log are missing here, too.
 """
 
 from collections import Counter, deque

@@ -2,6 +2,8 @@
 
 Nothing is known of a member whose relays are all lost. So it shares the relay's finding, and
 reports and alerts name the cause once.
+
+Members that are connected through both routers still search each other and exchange notes.
 """
 
 import socket

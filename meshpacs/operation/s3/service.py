@@ -1,4 +1,9 @@
-"""`S3Service`: moves images to the bucket or back, and keeps the cache to its size."""
+"""`S3Service`: moves images to the bucket or back, and keeps the cache to its size.
+
+A new image is durable on the local disk before it is acknowledged. Its file leaves the cache only
+after the upload was read back, and the key is on paper or in a plain backup. Uploads yield to
+users, and have no speed limit. A move back begins only if all images fit.
+"""
 
 from collections.abc import Callable, Iterator
 from math import inf

@@ -1,6 +1,8 @@
 """Draws a test query as a tree, with a column for each hop.
 
 Each subtree has rows of its own, so no two arrows that deliver the query cross.
+
+The test query takes every link, and the tree shows the shortest path, not the fastest.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
