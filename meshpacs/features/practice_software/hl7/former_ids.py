@@ -2,6 +2,11 @@
 
 Up to 0.4.0 the node preferred another of several IDs than it does now. Only a message says which
 two belong together, so each one is checked. Nothing happens unless the former ID is in use here.
+
+The IDs are linked if all their studies and orders have the message's name and birth date; IDs that
+differ only in the issuer are linked once both have studies. If some differ, as when a family shares
+an insurance number, or if no link can be made, staff get a proposal. What staff have removed or
+dismissed is tried again only if the PID changes, or after 90 days without a message.
 """
 
 from collections.abc import Collection
