@@ -3,6 +3,11 @@
 It knows nothing of how the copy was made. A difference is explained only by a rule of the profile:
 numbers and times are equal; dates, ages, UIDs and texts change, but none vanishes; URLs and binary
 values are removed.
+
+What is usually reported: a value without a single meaning; an irregular number that has the digits
+of the patient's birth date or ID, or is long enough to be either; a weight, size or amount of
+contrast agent that looks like a date or an ID even in standard form, because staff type these; a
+listed private value beyond its bounds; and `PixelData` with unused bits or trailing bytes set.
 """
 
 from collections.abc import Sized

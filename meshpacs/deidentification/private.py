@@ -1,4 +1,14 @@
-"""`VendorValues`: decides which private values of an instance stay, and notes the losses."""
+"""`VendorValues`: decides which private values of an instance stay, and notes the losses.
+
+A listed value stays even if the original is in implicit VR, has it as UN, or has moved its block.
+It is dropped if it cannot be read, has too many numbers, or is out of its bounds. Dates are
+shifted.
+
+Of dcm2niix's keys, a copy lacks `ShimSetting`, `TxRefAmp`, `ReceiveCoilName`,
+`ReceiveCoilActiveElements`, `PrescanReuseString`, `ConsistencyInfo` and the text `WipMemBlock`,
+which describe one scanner or visit, and GE's `AcquisitionDuration`, whose microseconds look like a
+date.
+"""
 
 import re
 import struct

@@ -1,4 +1,10 @@
-"""The words and values that need no tick. The folder `terms` has the lists, with their sources."""
+"""The words and values that need no tick. The folder `terms` has the lists, with their sources.
+
+The list of words has none of Faker's names, nor of the 2,000 most common ones of the US census of
+1990, apart from "the", "were" and "aus". Terms that are also names pass only as `ALSO_NAMES` says,
+or in a known phrase such as "white matter". A known manufacturer, model or code meaning stays
+whole, even for a patient called Philip; with any other word in it, it is filtered like other text.
+"""
 
 import hashlib
 import re

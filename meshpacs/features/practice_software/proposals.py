@@ -2,6 +2,9 @@
 
 A message only leaves an `Announcement`. Proposals are derived from the announcements and the
 studies, again whenever either changes, so the order of message and images makes no difference.
+
+A change that staff have dismissed or undone, or whose study they have corrected since, is not
+proposed again. Only a further change in the practice software is.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,4 +1,8 @@
-"""`LocalMatches`: finds the matching priors that a workstation's request is about."""
+"""`LocalMatches`: finds the matching priors that a workstation's request is about.
+
+To rule out namesakes, it searches the mesh by birth date: once for a C-FIND by ID, and again when
+such a prior is retrieved. A C-STORE asks no other clinic.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -8,6 +8,9 @@ A client's search for one study begins an *early check*, so that a viewer waits 
 for each study. The search itself cannot serve as the check: a holder whose part does not match its
 keys sends no row. An early check asks for the study's series, because equal states do not show a
 correction that only some holders have applied.
+
+No check is reused while a requested series may still be growing, after a search, offer or late
+answer has shown that another clinic may have more, or after a correction, erasure or restriction.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

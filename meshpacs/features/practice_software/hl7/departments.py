@@ -1,4 +1,10 @@
-"""Lists the departments of HL7 senders, and applies staff's decision whether one does imaging."""
+"""Lists the departments of HL7 senders, and applies staff's decision whether one does imaging.
+
+`imaging` schedules all of a department's orders, including the kept and waiting ones. With `other`,
+its messages with conflicting signs are only counted, but an order that is recognized as imaging by
+itself is still scheduled. `undecided` takes a decision back. A department's name gives no modality,
+so orders that name none wait, unless the decision or `hl7.modality` has one.
+"""
 
 from collections import Counter
 

@@ -2,6 +2,9 @@
 
 Each review is a folder in the home, which is not backed up. It has the words and pictures of its
 studies, and forgets those of a study that is deleted or erased.
+
+Once an export's review has not changed for seven days, the next start or de-identified export
+deletes it.
 """
 
 import hashlib
