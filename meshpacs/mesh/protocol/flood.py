@@ -12,6 +12,9 @@ Answers return by the wave that brought the query. Links keep the order of messa
 arrive before the wave's Closed: when the origin's last child has closed, no answer is missing that
 could still arrive. In a pruned flood a wave collects receipts instead, and returns them with its
 Closed.
+
+Queries go to everyone by default. A TTL that reaches all members costs more messages, and the
+origin could not tell a member that is off from one that is too far away.
 """
 
 from collections import deque

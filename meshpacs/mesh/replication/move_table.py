@@ -4,6 +4,9 @@ A *move* is the offer of one more copy, for one of two reasons: the member adds 
 study's holders are off, or it takes over a copy that makes way at a full always-on holder. A move
 itself removes nothing. The former copy is an extra one afterwards, and ends as all extra copies do,
 so `least` copies stay whichever node crashes. A study never counts as lacking a copy for a move.
+
+Only the first of a study's `MAX_MOVES` may serve to gain hours. A study that lacks a needed copy
+fills an always-on member beyond the limits of `always_on.py` only if no other member takes it.
 """
 
 import sqlite3

@@ -11,6 +11,10 @@ needless warning, but no false confirmation.
 
 The owners of one study may know this node's copy by different roots. A term is always the version
 that the member has a lease for, so the few rows of `leased_versions` amend the totals.
+
+Two exceptions change the digest `kept`. A stopped partner cannot update its statement, so this node
+repeats its `vouched`, and the two agree if both are absent. While all leases for a partner end,
+`kept` is not left empty, or nobody would ask the partner whether it still has those studies.
 """
 
 import sqlite3

@@ -1,4 +1,7 @@
-"""mDNS (RFC 6762) on one network interface, by zeroconf, which runs in threads of its own."""
+"""mDNS (RFC 6762) on one network interface, by zeroconf, which runs in threads of its own.
+
+A node announces only its address on that interface, and listens only to that subnet.
+"""
 
 import asyncio
 from collections.abc import Callable

@@ -44,7 +44,10 @@ MAX_NONCE = 2**64 - 1
 """The largest nonce, which is reserved for REKEY. Section 5.1."""
 
 REKEY_RECORDS = 2**16
-"""Number of records that are encrypted with one key: 4 GiB. PROTOCOL 2.2."""
+"""Number of records that are encrypted with one key: 4 GiB. PROTOCOL 2.2.
+
+That is at most 2^28 blocks, which is safe for AES-GCM.
+"""
 
 
 class Forged(PeerFault):

@@ -163,6 +163,8 @@ class Home(HomeLayout):
         """A boot number higher than all earlier ones, durable before it is used (PROTOCOL 4.5).
 
         It is at least the Unix time, so that it grows even after a restore or the loss of `boot`.
+
+        If it is `restored` and over an hour ahead of the clock, it rises by a random step.
         """
         path = self.boot_file
         try:

@@ -8,6 +8,9 @@ clinic that is no owner does the same with the patient of the version that it sh
 
 A study is *locked* while this node lacks the key of a correction that binds it. Its rules then stay
 as they are, and nobody sees it (`locked_studies.py`).
+
+Once a clinic has erased its whole part, no manifest shows whether it was a co-owner. If its issuer
+differs, an owner keeps those of its corrections that it has applied, and applies no others.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -3,6 +3,9 @@
 A study with such a correction may have the wrong patient here, so `ReadAccess` withholds it. That
 is normal for a fetched study that has turned out to be a stranger's: its key never comes. The keys
 of a co-owner's corrections are sought in the same way, but their studies are not locked.
+
+All members are asked at once, after growing pauses, and when a user opens the study. A single one
+is asked when it returns, or when its answer to a query has the study.
 """
 
 from collections.abc import Collection, Iterator, Mapping

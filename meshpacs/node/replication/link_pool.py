@@ -1,4 +1,7 @@
-"""`LinkPool`: links for copies, each used for many studies one after another."""
+"""`LinkPool`: links for copies, each used for many studies one after another.
+
+A link that has stalled is not used again.
+"""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

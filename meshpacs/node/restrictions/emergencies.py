@@ -2,6 +2,10 @@
 
 The restricting clinic logs who has asked and why, and alerts its administrator. The other clinic
 does not pass the studies on, and removes them after a day.
+
+Requests use bulk links and no flood, so that forwarding nodes do not learn the reason. A
+non-partner that cannot be asked without a name or UID is reported as if too many patients matched
+there.
 """
 
 import time

@@ -2,6 +2,9 @@
 
 Such a link outlives its relay, whereas each new link needs the relay. Searches go on over it, so
 erasures and restrictions must pass it, too. Every release that punches accepts these messages.
+
+A message that exceeds a control link's frame waits until the relay is back. `erase` and `restrict`
+still report the member as silent, because their other requests need a bulk link.
 """
 
 from collections.abc import Awaitable, Callable
