@@ -214,7 +214,7 @@ STUDIES = {
         "level",
         complete="Whether all asked clinics have answered, nothing was cut, and no owner's list "
         "of readers may have hidden a match.",
-        covered="The same, but clinics may be absent if all their studies were searched at others.",
+        covered="Like `complete`, but also true if copies made up for all absent clinics.",
         shortfalls=Keys(Shortfall, note="Why matches may be missing, the most important first."),
         truncated="Whether a clinic has more rows than it has returned.",
         unresolved="The number of matches whose counts may be too low.",
@@ -235,7 +235,7 @@ STUDIES = {
             "query_id complete covered cancelled took_us",
             note="Null for `--scope local`. The last four keys are present only if owners "
             "[limit this clinic](go-live.md).",
-            doubtful="Whether members that are `outside` may lie beyond a member that failed.",
+            doubtful="Whether members may be `outside` only because one on the way has failed.",
             no_path="Whether no TTL would reach the members that are `outside`.",
             members=Keys(MemberAnswer, "name"),
             named_only=MEMBER,

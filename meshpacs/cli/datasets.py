@@ -83,7 +83,7 @@ def verify(folder: Path, home: Home) -> Output:
     """Check the digests and signatures of an exported data set.
 
     It needs no node. If one runs and has the collection, it also names the studies that have since
-    been withdrawn. Exits with 1 if it finds anything.
+    been withdrawn. Exits with 1 if a check fails or a study was withdrawn.
     """
     from meshpacs.features.research.datasets import folder as files
     from meshpacs.features.research.datasets.lists import folder_name

@@ -111,7 +111,7 @@ def address_options(command: Command) -> Command:
         click.option(
             "--web-listen",
             metavar="HOST:PORT",
-            help="Where DICOMweb clients connect. Default: 127.0.0.1:8117.",
+            help="Where browsers and DICOMweb clients connect. Default: 127.0.0.1:8117.",
         ),
         click.option(
             "--dicom-listen",
@@ -173,7 +173,8 @@ def config_fields(options: Mapping[str, Any]) -> dict[str, Any]:
 keep_option = click.option(
     "--keep",
     is_flag=True,
-    help="If a clinic is absent, ask it and fetch when it is back; see `meshpacs kept`.",
+    help="If a clinic is absent, repeat the search when it is back, and fetch the studies "
+    "found. `meshpacs kept` lists these searches.",
 )
 
 KEPT = (

@@ -58,8 +58,8 @@ def decision_options(command: Callable[..., Any]) -> Callable[..., Any]:
         help="Include the series of this modality that may show a face.",
     )(command)
     for name, does in (
-        ("--untick", "Replace these words with X."),
-        ("--tick", "Keep these words."),
+        ("--untick", "Replace these words with X in the de-identified texts."),
+        ("--tick", "Keep these words in the de-identified texts, because they identify nobody."),
     ):
         command = click.option(name, multiple=True, metavar="WORDS", help=does)(command)
     return command
@@ -71,12 +71,15 @@ def review_options(command: Callable[..., Any]) -> Callable[..., Any]:
     @decision_options
     @click.option(
         "--save",
-        help="Write the review there, as tables and pictures.",
+        help="Write the review of words and images to FOLDER, as tables and pictures.",
         type=FOLDER,
         metavar="FOLDER",
     )
     @click.option(
-        "--load", help="Apply the edited tables of --save.", type=FOLDER, metavar="FOLDER"
+        "--load",
+        help="Apply the tables that --save has written to FOLDER, with your edits.",
+        type=FOLDER,
+        metavar="FOLDER",
     )
     @wraps(command)
     def with_review(*arguments: Any, **options: Any) -> Any:

@@ -46,7 +46,7 @@ class FetchDone(Frozen):
     """Members that did not answer completely and may have more of the study."""
     names: Mapping[NodeId, str] = field(default_factory=dict)
     absences: tuple[str, ...] = ()
-    """What the absence of `unheard` members hides, in sentences."""
+    """Which studies are out of reach because of the `unheard` members, in sentences."""
     covered: tuple[NodeId, ...] = ()
     """The `unheard` members whose studies were all searched at others."""
 

@@ -35,14 +35,14 @@ class SeriesView(Frozen, kw_only=True):
     unknown_part: str = ""
     """If no description names a body part: a token that series with these descriptions share."""
     shows_no_face: bool = False
-    """Whether a person has said so of a series with the same `unknown_part`."""
+    """Whether a user has confirmed that series with this `unknown_part` show no face."""
     is_searched: bool
     """Whether OCR has read all its pictures."""
     is_looked_at: bool
     why: Why | None
     """The reason, if the series is left out."""
     missing: tuple[str, ...] = ()
-    """The purposes for which converters will lack dropped private values."""
+    """The purposes for which converters need private values that the copies lack."""
     suspects: tuple[Box, ...] = ()
     """Places where OCR suspects text. They are not masked, and the series waits for a person."""
     lost: tuple[str, ...] = ()

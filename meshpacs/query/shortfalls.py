@@ -21,7 +21,7 @@ class Reason(StrEnum):
     TRUNCATED = "truncated"
     """More matches exist than were returned."""
     OTHER_NAME = "other_name"
-    """An order keeps a study off the list that may be its patient's, under an alias."""
+    """A study with another name is left out, although it may belong to the patient of an order."""
     MISSING = "missing"
     """A clinic's studies were searched neither there nor at others."""
     WITHHELD = "withheld"

@@ -292,7 +292,10 @@ async def _scheduled(node: WholeNode, *, date: str = "") -> object:
 
 @ROUTES.add("POST /v1/scheduled/referrals")
 async def _move_referrals(node: WholeNode, *, entry: str, before: Entry) -> object:
-    """Gives the referrals of a changed `entry` to its patient; `before` has its former values."""
+    """Moves the referrals of a changed worklist `entry` to its present patient.
+
+    `before` has the entry's former values.
+    """
     step = await trio.to_thread.run_sync(find_entry, node.context.home, entry)
     await move_referrals(node, before, step)
     return {}

@@ -27,13 +27,13 @@ def audit() -> None:
 @click.option(
     "--holders/--here",
     default=None,
-    help="Add the other clinics' entries about this clinic's studies, or not. A clinic that limits "
-    "its readers adds them by default.",
+    help="Whether to ask the other clinics who has opened this clinic's studies there. "
+    "Default: --holders if this clinic limits its readers, otherwise --here.",
 )
 def who(patient: str, study: str, *, everywhere: bool, holders: bool | None, home: Home) -> Output:
     """List who has opened, deleted or changed studies.
 
-    meshpacs audit who --patient 4711
+        meshpacs audit who --patient 4711
 
     Shows the last 10,000 entries at most; the files in the folder `access` of the home have all.
 

@@ -74,10 +74,14 @@ KEY_IS_CORRECT = "The key that you wrote down is correct."
 @click.option(
     "--encrypt/--plain",
     default=None,
-    help="Whether a new backup is encrypted, instead of backup.encrypt. Whoever finds a plain one "
-    "can read all images and keys. Later runs need no option.",
+    help="Whether a new backup is encrypted. Default: the setting backup.encrypt. Whoever "
+    "finds a plain one can read all images and keys. Later runs need no option.",
 )
-@click.option("--new", is_flag=True, help="Start again in a folder that has lost its backup.")
+@click.option(
+    "--new",
+    is_flag=True,
+    help="Start a new backup although FOLDER lacks the previous one, for example on a new disk.",
+)
 @click.option(
     "--verify",
     is_flag=True,
@@ -87,7 +91,8 @@ KEY_IS_CORRECT = "The key that you wrote down is correct."
     "--forget",
     metavar="FILE",
     multiple=True,
-    help="Give up the copy of a file or folder that was removed from the home on purpose.",
+    help="Remove a file or folder from the backup, after you have deleted it from the home "
+    "on purpose.",
 )
 def backup(
     folder: Path,
@@ -107,8 +112,8 @@ def backup(
     Exits with 1 if images, keys or other files that cannot be made again are missing or damaged in
     the home: their good copies stay in the backup.
 
-    A new backup is encrypted. Until its key is saved with `meshpacs backup-key`, which a terminal
-    offers first, the backup does not count, and the command exits with 1.
+    A new backup is encrypted. It does not count, and the command exits with 1, until you have saved
+    its key with `meshpacs backup-key`. In a terminal, the command offers to do that first.
     """
     from meshpacs.node.core.view_json import to_json
     from meshpacs.operation.backup.backup import back_up, needs_paper_first, without_paper
@@ -292,7 +297,7 @@ def _missing_studies(done: "BackupDone") -> list[str]:
 
 @node_command()
 @click.argument("folder", type=FOLDER)
-@click.option("--check", "only_check", is_flag=True, help="Read and verify it. Changes nothing.")
+@click.option("--check", "only_check", is_flag=True, help="Only read and verify the backup.")
 @click.option(
     "--study",
     "study_uid",
@@ -307,7 +312,8 @@ def _missing_studies(done: "BackupDone") -> list[str]:
 @click.option(
     "--images",
     metavar="FOLDER",
-    help='Where the images go, instead of archive.images of the backup; "" for the home.',
+    help='Restore the images into this folder, or with "" into the home. Default: the '
+    "backup's setting archive.images.",
 )
 @click.option(
     "--decrypt",
@@ -332,12 +338,12 @@ def restore(
 
         meshpacs restore /media/disk/north
 
-    The former node must never run again: other clinics would find the images of only one. With
-    --study or --archive, the node keeps its keys, users and restrictions, and erased images are
-    left out. An interrupted restore continues when the command is repeated. Exits with 1 if parts
-    of the backup are damaged, or if the named study is erased.
+    Never start the former node again: other clinics would find the images of only one of the two.
+    With --study or --archive, the node keeps its keys, users and restrictions, and erased images
+    are left out. An interrupted restore continues when the command is repeated. Exits with 1 if
+    parts of the backup are damaged, or if the named study is erased.
 
-    Unless the home has the key of an encrypted backup, it is read from the standard input.
+    For an encrypted backup, the command reads the key from standard input, unless the home has it.
     """
     modes = [only_check, archive, study_uid is not None, images is not None, target is not None]
     if modes.count(True) > 1:

@@ -42,7 +42,7 @@ def case() -> None:
     "image",
     default="",
     metavar="UID",
-    help="Default: the middle image of the largest series.",
+    help="The image that represents the case. Default: the middle image of the largest series.",
 )
 @frame_option
 @review_options
@@ -68,10 +68,20 @@ def publish(*, review: ReviewOptions, yes: bool, home: Home, **draft: Any) -> Ou
 
 @node_command(case)
 @click.argument("words", nargs=-1)
-@click.option("--like", nargs=2, metavar="STUDY_UID IMAGE_UID", help="Rank by similarity to it.")
+@click.option(
+    "--like",
+    nargs=2,
+    metavar="STUDY_UID IMAGE_UID",
+    help="List the cases that are most similar to this image first.",
+)
 @frame_option
 @click.option("--community", default="", metavar="NAME", help="Search only this community.")
-@click.option("--after", default="", metavar="PLACE", help="Continue an earlier list.")
+@click.option(
+    "--after",
+    default="",
+    metavar="PLACE",
+    help="Continue a list, from the place that its last line names.",
+)
 def find(
     words: tuple[str, ...], like: tuple[str, str] | None, frame: int, home: Home, **more: str
 ) -> Output:

@@ -50,9 +50,9 @@ def count(query: tuple[str, ...], home: Home) -> Output:
 
         meshpacs count 'pneumothorax Modality:CT SliceThickness:..2 StudyDate:2018..2024'
 
-    Counts have noise, which hides single patients. A clinic answers if its research.count_for
-    names this node, by default 20 new queries a month. A repeated query gets the same answer until
-    the month ends. Exits with 1 if a clinic has not answered.
+    Counts have noise, which hides single patients. A clinic answers only if its setting
+    research.count_for names this node. By default it answers 20 new queries a month. A repeated
+    query gets the same answer until the month ends. Exits with 1 if a clinic has not answered.
     """
     found = Client(home).post("/v1/count", {"query": read_query(" ".join(query))}, answer_s=FIND_S)
     clinics = found["clinics"]
@@ -113,7 +113,7 @@ collection.add_command(verify)
     multiple=True,
     metavar="CLINIC",
     shell_complete=completion.clinics,
-    help="Form a community with it.",
+    help="Form a teaching community with this clinic.",
 )
 @click.option("--purpose", default="", help="What the studies are for.")
 @click.option("--permit", default="", help="The ethics approval or other legal basis.")
@@ -169,7 +169,9 @@ def accept(name: str, home: Home) -> Output:
 
 @node_command(collection)
 @click.argument("name")
-@click.option("--again", is_flag=True, help="Prepare it again, with the studies that match now.")
+@click.option(
+    "--again", is_flag=True, help="Prepare the review again, with the studies that match now."
+)
 @click.option(
     "--all", "everything", is_flag=True, help="Include studies that are released or left out."
 )

@@ -33,13 +33,13 @@ def conflicts(study_uid: str | None, *, use: str | None, remove: bool, home: Hom
     """List duplicate instances whose contents differ, and choose the active version.
 
     The first version is active until you decide, unless its modality has sent new pixels. The
-    others are kept as inactive versions. If some of a study's images wait, --use decides only
-    those; otherwise it decides all anew.
+    others are kept as inactive versions. If some of a study's images wait for a decision, --use
+    applies only to those. Otherwise it applies to all of its duplicates.
 
         meshpacs conflicts 1.2.826.0.1.17 --use newer
 
-    The choice can be changed until --remove. Without a study, exits with 1 if any image is waiting
-    for a decision.
+    You can change the choice until you run --remove. Without a study, exits with 1 if any image is
+    waiting for a decision.
     """
     actions = [use is not None, remove].count(True)
     if actions != (0 if study_uid is None else 1):

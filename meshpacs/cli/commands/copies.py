@@ -44,8 +44,8 @@ def remove_copies(*, yes: bool, home: Home) -> Output:
     """Delete the studies of other clinics from this archive, before it leaves the mesh.
 
     Run it after a founder has retired this clinic, and before that founder revokes it. A study is
-    deleted only if clinics that stay have just read all of it, and it has no legal hold. Exits with
-    1 if a study stays.
+    deleted only if the remaining clinics have just verified their complete copies, and it has no
+    legal hold. Exits with 1 if a study stays.
     """
     client = Client(home)
     if not yes and (count := client.follow("/v1/copies/remove", {})["studies"]):

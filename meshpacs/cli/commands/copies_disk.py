@@ -28,7 +28,8 @@ from meshpacs.node.core.home import Home
     "--all",
     "every",
     is_flag=True,
-    help="Also write studies that other clinics would keep, or that are on another disk.",
+    help="Also write studies whose copy is planned for another clinic, or that were recently "
+    "written to another disk.",
 )
 def export_copies(folder: Path, member: str, *, every: bool, home: Home) -> Output:
     """Write studies that need copies onto a portable disk, for one other clinic.

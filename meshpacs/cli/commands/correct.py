@@ -45,8 +45,16 @@ COMMANDS = {
     help="The correct birth date, such as 1964-02-29.",
 )
 @click.option("--sex", help="The correct sex: F, M or O.")
-@click.option("--accession", metavar="NUMBER", help="The right patient's order for this study.")
-@click.option("--undo", is_flag=True, help="Show the patient as received.")
+@click.option(
+    "--accession",
+    metavar="NUMBER",
+    help="The accession number of the right patient's order, which this study answers.",
+)
+@click.option(
+    "--undo",
+    is_flag=True,
+    help="Withdraw the correction, so that the study has the patient data that it arrived with.",
+)
 @yes_option
 def correct(
     study_uid: str,
@@ -68,8 +76,8 @@ def correct(
 
         meshpacs correct 1.2.826.0.1.17 --series 1.2.826.0.1.17.2 --to-study 1.2.826.0.1.18
 
-    The changes are shown first. The images stay as they were received, so --undo can withdraw
-    it. With a study and --patient, only this patient's images in the study change.
+    The changes are shown first. The images stay as they were received, so --undo can withdraw the
+    correction. With a study and --patient, only this patient's images in the study change.
     """
     typed = {key: value for key, value in values.items() if value is not None}
     if not (study_uid or patient):

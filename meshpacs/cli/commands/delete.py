@@ -31,15 +31,17 @@ EXPIRED_AT_ONCE = 2_800
     "--older-than",
     callback=age,
     metavar="AGE",
-    help="Delete own studies whose date is longer ago: 730 or 730d, 52w, 18mo, 2y, or a date.",
+    help="Delete this clinic's studies that are older than an age or a date, such as 730d, "
+    "52w, 18mo or 2y. A plain number means days.",
 )
 @click.option(
     "--until-free",
     callback=gigabytes,
     metavar="SIZE",
-    help="Delete own studies, oldest first, until this much of the disk is free: GB, or 1.5TB.",
+    help="Delete this clinic's studies, oldest first, until this much of the disk is free, "
+    "such as 200GB or 1.5TB. A plain number means GB.",
 )
-@click.option("--cancel", is_flag=True, help="Keep the studies that still wait for their deletion.")
+@click.option("--cancel", is_flag=True, help="Cancel the deletions that still wait for a copy.")
 @click.option("--preview", is_flag=True, help="Only show what would be deleted.")
 @click.option(
     "--even-if-last", is_flag=True, help="Also delete images of which no other clinic has a copy."
@@ -63,9 +65,9 @@ def delete(
 
         meshpacs delete 1.2.826.0.1.17
 
-    --older-than and --until-free make room. They take only own studies of which `copies.least`
-    other clinics keep a verified copy. If a copy is lacking, the node has it made, and then deletes
-    the study by itself. The command exits with 1 if too little can become free.
+    --older-than and --until-free make room. They delete only this clinic's studies, and only if
+    `copies.least` other clinics keep a verified copy. If a study lacks a copy, the node has one
+    made, and deletes the study afterwards. The command exits with 1 if it cannot free enough space.
 
         meshpacs delete --older-than 2y --until-free 200GB
     """
@@ -193,8 +195,8 @@ def expired(*, erase: bool, yes: bool, home: Home) -> Output:
     """List this clinic's own studies whose retention period has ended.
 
     The time is set under [retention] in config.toml. Studies that were deleted here are included.
-    Exits with 1 if the list is incomplete because their holders are off. With --erase, it does so
-    if some studies stay, or wait for the founding clinic's approval.
+    Exits with 1 if the list is incomplete because their holders are off. With --erase, it exits
+    with 1 if some studies stay, or wait for the founding clinic's approval.
     """
     client = Client(home)
     yield from restore_warning(home)

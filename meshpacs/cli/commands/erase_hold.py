@@ -100,9 +100,9 @@ def erase(
         meshpacs erase 1.2.826.0.1.17 --reason wrong-patient
 
     All copies are hidden at once, and deleted after seven days. Until then --stop brings them back.
-    The corrected study can be stored at any time. --list shows what each clinic has done, for all
-    studies or one. For --stop and --approve, STUDY_UID can also be an id from this list, or
-    `expired` for all erasures with that reason.
+    You can send a corrected version of the study at any time. --list shows what each clinic has
+    done, for all studies or one. For --stop and --approve, STUDY_UID can also be an id from this
+    list, or `expired` for all erasures with that reason.
 
     If erased images are sent again, nobody sees the study until you accept it with --keep. If the
     patient had requested the erasure, that also holds for a corrected study.
@@ -116,7 +116,7 @@ def erase(
     If several clinics have received the study, each erases its own part. The founding clinic can
     erase the studies of a clinic that has left without a successor.
 
-    Exits with 1 if something is left to do for some clinic.
+    Exits with 1 if a clinic has not yet done its part.
     """
     clinic = stop_all or allow
     actions = sum(map(bool, (reason, stop, approve, keep, list_all, stop_all, allow)))
@@ -250,8 +250,8 @@ def hold(study_uid: str | None, *, reason: str, off: bool, list_all: bool, home:
 
         meshpacs hold 1.2.826.0.1.17 --reason legal
 
-    Images that are already erased or restricted stay hidden, and are not deleted. Only this clinic
-    and the founding one can end the legal hold, with --off.
+    Images that are already erased or restricted stay hidden, and are not deleted. Only the clinic
+    that has placed it and the founding clinic can end the legal hold, with --off.
     """
     if (study_uid is None) != list_all:
         raise click.UsageError("Give a study, or only --list.")

@@ -22,7 +22,9 @@ COMMANDS = {"Studies": {"export": "Write a patient's studies, or the whole archi
 @click.option("--patient", default="", metavar="PATIENT_ID", help="All studies of this patient.")
 @click.option("--all", "every", is_flag=True, help="All studies that this clinic owns.")
 @click.option(
-    "--verify", is_flag=True, help="With --all or keys: also read the files of earlier runs again."
+    "--verify",
+    is_flag=True,
+    help="With --all or keys: also verify the files that earlier runs have written.",
 )
 @click.option(
     "--language",
@@ -31,7 +33,9 @@ COMMANDS = {"Studies": {"export": "Write a patient's studies, or the whole archi
     show_default=True,
     help="The language of index.html.",
 )
-@click.option("--deidentify", is_flag=True, help="De-identify them, for research or teaching.")
+@click.option(
+    "--deidentify", is_flag=True, help="De-identify the studies, for research or teaching."
+)
 @review_options
 def export(
     folder: Path,
@@ -58,12 +62,13 @@ def export(
     index.html with pictures for any browser. Studies of other clinics are fetched first. Exits
     with 1 if a part is missing, or a clinic that may have more did not answer.
 
-    With --deidentify, --save only writes the review. Edit it, and export with --load.
+    To review a de-identified export first, add --save: it writes only the review. Edit its tables,
+    and then export with --load.
 
-    With --all, or keys as for `find`, the node writes the studies that this clinic owns, with a
-    table of contents and one of decisions such as opt-outs, and reads each file back. Repeating the
-    command continues or updates the export. Exits with 1 if an instance could not be written, is
-    lost, or is not in this archive.
+    With --all, or keys as for `find`, the node writes the studies that this clinic owns, and
+    verifies each written file. It adds a table of contents, and a table of decisions such as
+    opt-outs. Repeating the command continues or updates the export. Exits with 1 if an instance
+    could not be written, is lost, or is not in this archive.
     """  # noqa: D301 - click's sign for lines that it must not wrap
     from meshpacs.cli.received_files import receive_medium
 

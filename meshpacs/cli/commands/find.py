@@ -94,7 +94,12 @@ NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "i
     help="Where to search. local: this archive. mesh, or auto (default): all clinics.",
 )
 @click.option(
-    "--ttl", "--ball", "ball", type=int, metavar="HOPS", help="Search clinics within 1 to 16 hops."
+    "--ttl",
+    "--ball",
+    "ball",
+    type=int,
+    metavar="HOPS",
+    help="Search only the clinics within this many hops, from 1 to 16.",
 )
 @click.option(
     "--limit", type=int, metavar="ROWS", help="Maximum number of rows that each clinic returns."
@@ -109,7 +114,7 @@ NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "i
 @click.option(
     "--with-strangers",
     is_flag=True,
-    help="Also list strangers who have the Patient ID of this clinic's patient.",
+    help="Also list other patients who have the same Patient ID as this clinic's one.",
 )
 @emergency_option
 @keep_option
@@ -143,8 +148,8 @@ def find(
     text and ? for one character.
 
     Exits with 0 if all clinics that were asked have answered, 1 if not or if the study may be lost,
-    and 2 if the search failed. If the absent clinics' studies were all searched at others, --json
-    has `covered` true.
+    and 2 if the search failed. With --json, `covered` is true if copies at other clinics made up
+    for all absent ones.
     """
     from meshpacs.query.parser import is_key
 

@@ -39,20 +39,22 @@ def forward() -> None:
     "sender",
     default="",
     metavar="AE",
-    help="Only what this AE or API client stores here, also in other clinics' studies.",
+    help="Forward only the images that this AE or API client stores here, even if it adds "
+    "them to another clinic's study.",
 )
 @click.option(
     "--quiet",
     "quiet_s",
     type=float,
     metavar="SECONDS",
-    help="Without MPPS, the pause that finishes a study. Default: results.quiet_minutes.",
+    help="Without MPPS, a study counts as finished after this time without a new image. "
+    "Default: results.quiet_minutes.",
 )
 @click.option(
     "--inside-clinic",
     is_flag=True,
-    help="The destination passes nothing on, so it also gets restricted and unreleased studies, "
-    "and those without consent.",
+    help="Also forward restricted and unreleased studies, and those without consent. Use "
+    "this only for a destination in your clinic that passes nothing on.",
 )
 @click.option("--allow-http", is_flag=True, help="Allow a webhook at another host without HTTPS.")
 @click.option(
@@ -93,7 +95,7 @@ def add(home: Home, **body: object) -> Output:
 def list_rules(name: str, home: Home) -> Output:
     """List the rules, with the studies that wait and those sent in the last 30 days.
 
-    With NAME, also list that rule's newest studies, each with its reason.
+    With NAME, also list that rule's newest studies, each with the reason for its state.
     """
     document = Client(home).get(f"/v1/forwarding?{urlencode({'name': name})}")
     yield Answer(document)
@@ -108,7 +110,7 @@ def list_rules(name: str, home: Home) -> Output:
 @name_argument
 @study_argument
 def retry(home: Home, **body: object) -> Output:
-    """Try one study now, or all that are waiting, refused or held."""
+    """Try to send one study now, or all studies that are waiting, refused or held."""
     document = Client(home).post("/v1/forwarding/retry", body, answer_s=None)
     yield Answer(document)
     yield (
@@ -121,7 +123,7 @@ def retry(home: Home, **body: object) -> Output:
 @name_argument
 @study_argument
 def dismiss(home: Home, **body: object) -> Output:
-    """Give up the unsent instances of one study, or of all that are waiting, refused or held."""
+    """Stop trying to send one study, or all studies that are waiting, refused or held."""
     document = Client(home).post("/v1/forwarding/dismiss", body, answer_s=None)
     yield Answer(document)
     yield f"Dismissed the unsent instances of {count_studies(document['studies'])}."

@@ -29,8 +29,8 @@ def list_(home: Home) -> Output:
 def restore(home: Home) -> Output:
     """Make this node a founder, with the recovery key of one whose node is lost.
 
-    Asks for the key that `meshpacs init` printed there. Only one node may use it: if the lost
-    one comes back, delete the file founder.key in its home.
+    Asks for the recovery key that `meshpacs init` printed at the lost node. Only one node may use
+    this key: if the lost node comes back, delete the file founder.key in its home.
     """
     key = plain_key(ask_secret("Recovery key"))
     restored = Client(home).post("/v1/founders/restore", {"recovery_key": key})

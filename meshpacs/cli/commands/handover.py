@@ -18,10 +18,16 @@ COMMANDS = {"Mesh": {"handover": "Give the studies of a former clinic to another
     "--to",
     metavar="NEW",
     shell_complete=completion.clinics,
-    help="At a founder: offer the studies to this clinic.",
+    help="Offer the studies to the clinic NEW. Run this at a founder.",
 )
-@click.option("--accept", is_flag=True, help="At that clinic: become their owner.")
-@click.option("--stop", is_flag=True, help="Stop it, until seven days after it was accepted.")
+@click.option(
+    "--accept", is_flag=True, help="Accept the offered studies. Run this at the clinic NEW."
+)
+@click.option(
+    "--stop",
+    is_flag=True,
+    help="Stop the handover. This works until seven days after it was accepted.",
+)
 @click.option("--list", "list_all", is_flag=True, help="List all handovers.")
 def handover(
     old: str | None, to: str | None, *, accept: bool, stop: bool, list_all: bool, home: Home
@@ -33,8 +39,8 @@ def handover(
 
         meshpacs handover South --to South
 
-    All clinics are alerted. For seven days nothing is deleted through the handover, and it can be
-    stopped. Restrictions, corrections, legal holds and erasures stay in force.
+    All clinics are alerted. For seven days the handover can be stopped, and causes no deletions.
+    Restrictions, corrections, legal holds and erasures stay in force.
     """
     actions = [to is not None, accept, stop, list_all].count(True)
     if actions != 1 or (old is None) != list_all:

@@ -21,9 +21,10 @@ COMMANDS = {
 @click.option(
     "--acknowledge",
     is_flag=True,
-    help="End the first of these: the wait for all clinics after a restore, the report that the "
-    "node was set back, the alert about an accepted handover, the errors of workstations while "
-    "a clinic is absent.",
+    help="Confirm that you have dealt with a problem, so that it ends. Each run ends one, in "
+    "this order: the wait for all clinics after a restore, the report that the node "
+    "was set back, the alert about an accepted handover, and the errors that "
+    "workstations get while a clinic is absent.",
 )
 @click.option(
     "--all",
@@ -35,9 +36,9 @@ COMMANDS = {
 def health(*, acknowledge: bool, everyone: bool, watch: bool, home: Home) -> Output:
     """Show problems that put studies at risk, with remedies.
 
-    Studies that exist only once, absent clinics, disk, clocks, certificates, backups and
-    more. A clinic that is closed as usual is not reported. Exits with 0 if all is fine, 1 if
-    something needs attention, 2 if the node is broken or not running.
+    It checks for studies that exist only once, absent clinics, and problems with disks, clocks,
+    certificates, backups and more. A clinic that is closed as usual is not reported. Exits with 0
+    if all is fine, 1 if something needs attention, 2 if the node is broken or not running.
     """
     if watch and not everyone:
         raise click.UsageError("Give --watch together with --all.")

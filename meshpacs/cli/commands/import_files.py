@@ -41,9 +41,9 @@ RECALLED_STUDIES = 30
     "--issuer",
     default="",
     metavar="CLINIC",
-    help="The Issuer of Patient ID, if the images name none. Use this for CDs of other clinics: "
-    "their Patient IDs can be those of other patients here. This clinic's own issuer says that the "
-    "IDs are its own.",
+    help="The Issuer of Patient ID, if the images name none. Use this for CDs of other "
+    "clinics: their Patient IDs can be those of other patients here. If the IDs are "
+    "this clinic's, give its own issuer.",
 )
 def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     """Add images from files, folders, zip files and DICOM CDs to the archive.
@@ -54,12 +54,13 @@ def import_(paths: tuple[Path, ...], issuer: str, home: Home) -> Output:
     already here are not stored again. Also reads Orthanc's storage folder, compressed or not. Exits
     with 1 if it found no instance, or if a file was refused or differs from the stored one.
 
-    Use --issuer for another institution's images. Without it, the import names each of their
-    studies whose Patient ID is another person's here.
+    Use --issuer for another institution's images. Without it, the import warns of each such study
+    whose Patient ID belongs to another person here.
 
-    From a clinic's old home or its backup, erasures, restrictions and corrections are kept. This
-    node's own backup is restored, as by `meshpacs restore --archive`. From an export, the decisions
-    in decisions.csv are imported; such a table can also be named alone.
+    If a path is a clinic's old home or backup, its erasures, restrictions and corrections are
+    imported, too. If it is this node's own backup, it is restored, as by `meshpacs restore
+    --archive`. If it is an export, the decisions in its decisions.csv are imported; you can also
+    give only that file.
     """
     if backups := {folder for path in paths if (folder := _own_backup(home, path))}:
         if issuer or len(backups) > 1 or not all(_own_backup(home, path) for path in paths):

@@ -43,18 +43,19 @@ name_option = click.option(
 
 issuer_option = click.option(
     "--issuer",
-    help="This clinic's Issuer of Patient ID, if its RIS has one, it shares its Patient IDs with "
-    "another clinic, or it joins again. Default: from the name and the node's id.",
+    help="This clinic's Issuer of Patient ID. Give it if your RIS has one, if you share "
+    "Patient IDs with another clinic, or if you join again. Default: made from the "
+    "clinic's name and the node's id.",
 )
 
 separate_option = click.option(
     "--separate-practices/--one-organisation",
     "separate",
     default=None,
-    help="Whether other clinics read only the patients whom they look up, "
-    "or all studies of this one. "
-    "A terminal is asked, unless config.toml or an invite from a separate practice decides it. "
-    "A script otherwise gets one organisation.",
+    help="Separate practices read only the patients whom they look up; sites of one "
+    "organisation read all studies. Default: what config.toml or an invite from a "
+    "separate practice says. Otherwise the command asks you, or in a script chooses one "
+    "organisation.",
 )
 
 
@@ -158,8 +159,8 @@ def init(
     multiple=True,
     metavar="CLINICS",
     help="The clinics that may keep copies of this one's studies, by name or id. Their "
-    "administrators can read the copies. Default: all members in one organisation. A separate "
-    "practice is asked on a terminal, and otherwise has none yet.",
+    "administrators can read the copies. Default: all members in one organisation. At a "
+    "separate practice the command asks you, or in a script chooses none.",
 )
 @if_missing_option
 @address_options
@@ -182,8 +183,9 @@ def join(
     At least one clinic of the mesh must be running. The settings are saved in config.toml. A
     separate practice's studies are copied only to the --holders that it chooses.
 
-    If the home already has a node of that mesh, running or stopped, it only learns the present
-    members, such as a new relay. That changes no setting, and does not use up the invite.
+    If this node is already a member of that mesh, the command only updates its list of members, for
+    example with a new relay. The node may be running or stopped. That changes no setting, and does
+    not use up the invite.
     """
     import trio
 

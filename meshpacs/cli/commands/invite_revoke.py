@@ -41,7 +41,7 @@ COMMANDS = {
     metavar="DURATION",
     help="How long the invite is valid: minutes, hours or days, such as 90m, 72h, 7d.",
 )
-@click.option("--local", is_flag=True, help="For another node on this same host.")
+@click.option("--local", is_flag=True, help="Make the invite for another node on this host.")
 @click.option("--withdraw", metavar="INVITE", help="Withdraw an invite that nobody has used.")
 def invite(role: str, expires: str, withdraw: str | None, *, local: bool, home: Home) -> Output:
     """Make an invite for one other clinic.
@@ -93,7 +93,8 @@ def invite(role: str, expires: str, withdraw: str | None, *, local: bool, home: 
 @click.option(
     "--except-restricted",
     is_flag=True,
-    help="Exit with 0 although its restricted studies have no copies: a backup has them.",
+    help="Do not wait for its restricted studies, which get no copies. Use this only if a "
+    "backup has them.",
 )
 def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Output:
     """Prepare a clinic's departure: the others copy the studies that only it has.
@@ -102,8 +103,9 @@ def retire(who: str, *, yes: bool, except_restricted: bool, home: Home) -> Outpu
 
         meshpacs retire South
 
-    From then on its copies never count again. Run the command again to see what is left. It
-    exits with 0 when nothing is: then revoke the clinic.
+    The copies at that clinic then no longer count, and this cannot be undone. Repeat the command to
+    see which studies are still only there. When none is left, it exits with 0, and you can revoke
+    the clinic.
     """
     client = Client(home)
     if not yes:
@@ -161,8 +163,8 @@ def revoke(who: str, *, yes: bool, home: Home) -> Output:
 
         meshpacs revoke South
 
-    Before it asks for confirmation, it names the studies that no other clinic has. `meshpacs
-    retire` has them copied first.
+    Before it asks for confirmation, it names the studies that no other clinic has. To have those
+    copied, run `meshpacs retire` first.
     """
     client = Client(home)
     yield from restore_warning(home)

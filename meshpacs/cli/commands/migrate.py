@@ -66,11 +66,24 @@ LINE_S = 30.0
 @click.option(
     "--method",
     type=click.Choice(["auto", "move", "get"]),
-    help="For an AE. Default: auto, which is C-MOVE, or C-GET if that brings nothing.",
+    help="How to retrieve from an AE. The default, auto, uses C-MOVE, and C-GET if that "
+    "brings nothing.",
 )
-@click.option("--user", metavar="NAME", help="For DICOMweb. Asks for the password.")
-@click.option("--bearer", is_flag=True, help="For DICOMweb. Asks for a bearer token.")
-@click.option("--follow/--no-follow", default=None, help="Keep copying new studies.")
+@click.option(
+    "--user",
+    metavar="NAME",
+    help="Sign in to a DICOMweb source as this user. Asks for the password.",
+)
+@click.option(
+    "--bearer",
+    is_flag=True,
+    help="Sign in to a DICOMweb source with a bearer token. Asks for the token.",
+)
+@click.option(
+    "--follow/--no-follow",
+    default=None,
+    help="Keep copying the studies that the source receives later.",
+)
 @click.option(
     "--release-new/--no-release-new",
     default=None,
@@ -95,7 +108,8 @@ LINE_S = 30.0
 @click.option(
     "--undecided",
     is_flag=True,
-    help="With --release: also all studies whose Patient ID differs in the files.",
+    help="With --release: also release the studies whose files have another Patient ID than "
+    "the source lists.",
 )
 @click.option("--yes", is_flag=True, help="Release without asking.")
 def migrate(

@@ -142,7 +142,10 @@ def link(patient_id: str, other: str, *, yes: bool, home: Home) -> Output:
 @node_command(patient)
 @click.argument("patient_id")
 def unlink(patient_id: str, home: Home) -> Output:
-    """Remove the links of PATIENT_ID, and take back its merges; in a chain, earlier ones stay."""
+    """Remove the links of PATIENT_ID, and undo its merges.
+
+    If this patient was merged into another, earlier merges of third patients into this one stay.
+    """
     body = {"number": patient_id, "by": caller_name()}
     document = Client(home).post("/v1/patients/unlink", body)
     yield Answer(document)
@@ -183,10 +186,10 @@ def links(home: Home) -> Output:
 @click.option("--off", is_flag=True, help="End the opt-out.")
 @click.option("--list", "listing", is_flag=True, help="List all who have opted out.")
 def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> Output:
-    """Keep a patient out of research and teaching, at holders too. Treatment is not affected.
+    """Keep a patient out of research and teaching at all clinics. Treatment is not affected.
 
-    Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, and
-    until all who have received any have confirmed their deletion; repeat it to look again.
+    Released studies are withdrawn. Exits with 1 if this clinic owns no study of the patient, or if
+    a recipient has not yet confirmed the deletion. Repeat the command to check again.
     """
     from meshpacs.features.research.collections.views import OptOutView
     from meshpacs.features.research.collections.wording import opt_out_findings
@@ -224,7 +227,9 @@ def opt_out(patient_id: str | None, *, off: bool, listing: bool, home: Home) -> 
     default="",
     help="The date on which the patient agreed. Default: today.",
 )
-@click.option("--withdraw", is_flag=True, help="Withdraw it: other clinics hide their copies.")
+@click.option(
+    "--withdraw", is_flag=True, help="Withdraw the consent. Other clinics then hide their copies."
+)
 @click.option("--list", "listing", is_flag=True, help="List all consents.")
 def consent(
     patient_id: str | None, date: str, *, withdraw: bool, listing: bool, home: Home

@@ -57,9 +57,15 @@ def list_waiting(home: Home) -> Output:
 @click.argument("code")
 @click.argument("decision", type=click.Choice(["imaging", "other", "undecided"]))
 @click.option(
-    "--modality", default="", callback=MODALITY, help="The modality of its orders that name none."
+    "--modality",
+    default="",
+    callback=MODALITY,
+    help="The modality for this department's orders that name none.",
 )
-@click.option("--sender", help="The application in MSH-3, unless CODE is listed for only one.")
+@click.option(
+    "--sender",
+    help="The sending application (MSH-3). Needed unless CODE is listed for exactly one sender.",
+)
 def department(code: str, decision: str, modality: str, sender: str | None, home: Home) -> Output:
     """Decide whether the department CODE does imaging. Exits with 1 if its messages still wait."""
     body = {"code": code, "decision": decision, "modality": modality, "sender": sender}
@@ -79,7 +85,9 @@ def department(code: str, decision: str, modality: str, sender: str | None, home
 @node_command(practice)
 @click.argument("names", nargs=-1, callback=WORDS)
 @all_option
-@click.option("--study", metavar="STUDY_UID", help="The study of a report that fits several.")
+@click.option(
+    "--study", metavar="STUDY_UID", help="File the report under this study, if it fits several."
+)
 def retry(names: tuple[str, ...], study: str | None, home: Home, *, every: bool) -> Output:
     """Apply refused messages again. Exits with 1 if one is still refused."""
     chosen = {"study_uid": study.strip()} if study else {}
@@ -107,7 +115,7 @@ def dismiss(names: tuple[str, ...], home: Home, *, every: bool) -> Output:
 @node_command(practice)
 @click.argument("name")
 def confirm(name: str, home: Home) -> Output:
-    """Correct a patient's studies as the proposal NAME says."""
+    """Correct a patient's studies as the practice software has proposed. `list` shows NAME."""
     document = Client(home).post("/v1/practice/confirm", {"name": name}, answer_s=None)
     yield Answer(document)
     done = "merged into" if document["kind"] == "link" else "corrected to"

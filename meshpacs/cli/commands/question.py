@@ -39,7 +39,12 @@ def question() -> None:
 )
 @click.option("--text", required=True, help="The question.")
 @click.option("--urgent", is_flag=True, help="The question is listed and fetched first.")
-@click.option("--consent", is_flag=True, help="With opt-in: the patient agrees to this question.")
+@click.option(
+    "--consent",
+    is_flag=True,
+    help="Confirm that the patient agrees to this question, if your clinic shares studies "
+    "only with consent.",
+)
 def send(home: Home, **body: object) -> Output:
     """Send a question. The other clinic may then read these studies for 30 days."""
     return _post(home, "send", body)

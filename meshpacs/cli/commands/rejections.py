@@ -25,7 +25,8 @@ def rejections(home: Home, **decisions: str | None) -> Output:
 
         meshpacs rejections --accept 1.2.826.0.1.17.9.1
 
-    Exits with 1 while a note that is shown waits, or if withdrawn images do not come back.
+    Exits with 1 if a listed note waits for a decision, or if --withdraw does not bring the images
+    back.
     """
     given = [{"decision": name, "note_uid": uid} for name, uid in decisions.items() if uid]
     if len(given) > 1:

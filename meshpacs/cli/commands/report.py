@@ -64,7 +64,7 @@ def show(study_uid: str, home: Home) -> Output:
     multiple=True,
     metavar="SOP_UID",
     callback=LIST,
-    help="An image of the study.",
+    help="Make this image of the study a key image of the report.",
 )
 def sign(study_uid: str, file: Path, user: str, images: tuple[str, ...], home: Home) -> Output:
     """Sign the text in FILE as a study's report, or as an addendum if it has one.

@@ -55,7 +55,9 @@ def status(home: Home) -> Output:
     "--new", is_flag=True, help="Continue with an empty bucket, because the former one is lost."
 )
 @click.option(
-    "--take-over", is_flag=True, help="Write to the bucket's folder instead of the former node."
+    "--take-over",
+    is_flag=True,
+    help="Let this restored node write to the bucket, in place of the former node.",
 )
 def move(
     url: str | None,
@@ -72,10 +74,10 @@ def move(
 
         meshpacs s3 move https://s3.example.org/north --cache-gib 500
 
-    It asks for the credentials, unless it has them or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
-    are set. The node does the work and keeps serving, even after Ctrl-C or a restart. Exits with
-    1 if an image is lost or cannot be moved. A restored node only reads the bucket until
-    --take-over, which needs no URL.
+    It asks for the credentials, unless the node has them or AWS_ACCESS_KEY_ID and
+    AWS_SECRET_ACCESS_KEY are set. The node does the work and keeps serving, even after Ctrl-C or a
+    restart. Exits with 1 if an image is lost or cannot be moved. A restored node only reads the
+    bucket until you run this command with --take-over, which needs no URL.
     """
     from meshpacs.operation.s3.bucket_setup import S3Setup
 

@@ -115,8 +115,9 @@ def cancel(accession_number: str, home: Home) -> Output:
 def list_day(date: str | None, home: Home) -> Output:
     """Show the examinations of a day, their status, and whether their images have arrived.
 
-    Modalities report the status and the images by MPPS. It counts each patient's priors at all
-    clinics, and lists the possible ones. With `prefetch.enabled` it shows whether priors are here.
+    Modalities report the status and the images by MPPS. The command counts each patient's priors at
+    all clinics, and lists the possible ones. With `prefetch.enabled` it shows whether priors are
+    here.
     """
     found = Client(home).get(f"/v1/scheduled?date={quote(date or '')}", may_take_long=True)
     yield Answer(found)

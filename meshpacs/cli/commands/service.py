@@ -73,7 +73,7 @@ user_option = click.option(
     "--user",
     "for_user",
     is_flag=True,
-    help="With systemd: a service of your own user, with your own node.",
+    help="Use a systemd service of your own account, instead of the system service.",
 )
 
 

@@ -56,7 +56,9 @@ def revoke_share(which: str, home: Home) -> Output:
     metavar="DURATION", help="How long the link is valid, such as 90m, 48h or 7d.",
 )  # fmt: skip
 @click.option("--uses", type=click.IntRange(1, 1000), help="How many times it may be opened.")
-@click.option("--code", is_flag=True, help="Ask for a code, which you give by telephone.")
+@click.option(
+    "--code", is_flag=True, help="Visitors must also type a code, which you give them by telephone."
+)
 @click.option(
     "--series",
     multiple=True,
@@ -73,7 +75,7 @@ def revoke_share(which: str, home: Home) -> Output:
     metavar="CLINIC",
     shell_complete=completion.clinics,
     default="",
-    help="The meeting place to use.",
+    help="The member at whose public address the link opens (its meeting place).",
 )
 def share(study: str, uses: int | None, duration: str, home: Home, **options: object) -> Output:
     """Make a link that opens one STUDY in any browser, without meshpacs.

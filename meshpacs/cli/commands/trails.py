@@ -22,10 +22,10 @@ COMMANDS = {
 def trails(query: str, *, test: bool, home: Home) -> Output:
     """Show query traces: how recent queries reached this node, and where it sent them.
 
-    A neighbour whose copy was a duplicate leaves this node out next time: the link is pruned.
-    QUERY is the beginning of a query's id, from `meshpacs find --json`; without it, all are shown.
-    The search terms are not stored.
-    With --test, exits with 1 if a clinic does not answer.
+    If a neighbour has sent a query that this node already had, the link is pruned: that neighbour
+    skips this node next time. QUERY is the beginning of a query's id, from `meshpacs find --json`;
+    without it, all are shown. The search terms are not stored. With --test, exits with 1 if a
+    clinic does not answer.
     """
     if test and query:
         raise click.UsageError("--test sends a new query; leave QUERY out.")

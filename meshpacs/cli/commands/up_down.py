@@ -60,7 +60,8 @@ def _node_ids(
 @click.option(
     "--log-format",
     type=click.Choice(["auto", "console", "json"]),
-    help="console is readable text, json is for log collectors; auto: console in a terminal.",
+    help="console is readable text, and json is for log collectors. auto chooses console in "
+    "a terminal, and json otherwise.",
 )
 @click.option(
     "--only-neighbour",
@@ -136,7 +137,7 @@ def down(home: Home) -> Output:
 def restart(home: Home) -> Output:
     """Restart the running node, so that all settings take effect. Users stay signed in.
 
-    If it cannot start with the changed settings, it gets the previous ones back.
+    If the node cannot start with the changed settings, it restores the previous ones.
     """
     restart_node(home)
     yield Answer({"restarted": True})

@@ -124,7 +124,7 @@ def list_(home: Home) -> Output:
 @click.option(
     "--signs-as",
     metavar="FULL_NAME",
-    help='Give the right to report under this name; "" removes it.',
+    help='Let the user sign reports under this name; "" removes that right.',
 )
 def change(
     name: str,
@@ -178,7 +178,7 @@ def remove(name: str, home: Home) -> Output:
 def filter_(
     name: str, title: str | None, values: tuple[str, ...], *, removing: bool, home: Home
 ) -> Output:
-    """List the study list's filters that the user NAME keeps, or keep one as TITLE.
+    """List the saved filters of the user NAME for the study list, or save one as TITLE.
 
         meshpacs user filter reception "CT this week" modality=CT period=week
 

@@ -23,8 +23,8 @@ def add(file: Path, *, untried: bool, home: Home) -> Output:
 
         meshpacs viewer add ohif-app-*.tgz
 
-    The page then has the button "Full viewer". The node can stay up. On the page, Settings, Full
-    viewer says where to get the package, and takes it too.
+    The page then has the button "Full viewer". The node need not be stopped. You can also upload
+    the package on the web page, under Settings, Full viewer, which says where to get it.
     """
     from meshpacs.web.viewer_package import ViewerFiles, add_viewer
 

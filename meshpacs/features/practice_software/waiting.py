@@ -44,7 +44,7 @@ class DismissedView(Frozen, kw_only=True):
     entries_to_check: tuple[str, ...]
     """The accession numbers of the worklist entries with a dismissed proposal's new Patient ID."""
     entries_examined: tuple[str, ...]
-    """Those of the entries that have images."""
+    """Those of `entries_to_check` that have images."""
 
 
 async def waiting(node: NodeService, hl7_senders: RecentCallers) -> WaitingView:

@@ -36,7 +36,7 @@ class KeyView(Frozen):
     area: tuple[Point, Point]
     """Opposite corners of the part that was visible."""
     window: Window | None = None
-    """None stands for the window of the image."""
+    """None means the image's default window."""
     inverted: bool = False
     """Whether low values are white."""
     mirrored: bool = False

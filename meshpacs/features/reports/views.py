@@ -75,7 +75,7 @@ class ReportView(Frozen, kw_only=True):
     is_replaced: bool = False
     """A later report of the study replaces this one."""
     document_uid: str = ""
-    """Stands for the number that practice software has given to all versions of this document."""
+    """A UID for the document number of the practice software, which all versions share."""
     waits_for: str = ""
     """The study's owner, until it has stored the report."""
     refusal: str = ""

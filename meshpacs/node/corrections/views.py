@@ -152,13 +152,13 @@ class UnlinkedView(Frozen, kw_only=True):
     studies: tuple[str, ...] = ()
     """The merged studies that have their former patient again."""
     taken_along: int = 0
-    """Their instances that were added with the surviving patient."""
+    """Instances that were added to these studies after the merge, and have changed with them."""
     studies_to_check: tuple[str, ...] = ()
     """The merged studies that were corrected to somebody else since, or have lost their notes."""
     results_withdrawn: bool = False
     entries_to_check: tuple[str, ...] = ()
     """The accession numbers of the surviving patient's worklist entries: they may be either's."""
     entries_examined: tuple[str, ...] = ()
-    """Those of the entries that have images."""
+    """Those of `entries_to_check` that have images."""
     patients: dict[str, str] = field(default_factory=dict)
     """The name, birth date and Patient ID of each of the `studies` that is here."""

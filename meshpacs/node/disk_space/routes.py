@@ -36,5 +36,5 @@ async def _delete_old(
 
 @ROUTES.add("POST /v1/delete/cancel")
 async def _cancel_deletion(background_deletion: BackgroundDeletion) -> object:
-    """Keeps the studies that are still `waiting`."""
+    """Cancels the deletions that are still `waiting` for a copy."""
     return {"cancelled": await background_deletion.cancel()}

@@ -22,7 +22,7 @@ ROUTES.call("GET /v1/holds", "holds", LegalHolds.holds, "holds")
 
 @ROUTES.add("GET /v1/erasures")
 async def _erasures(erasure_list: ErasureList, *, study_uid: str = "") -> object:
-    """Beyond 1,000 expired studies, an entry stands for a batch of `studies`."""
+    """If over 1,000 studies were erased as expired, one entry stands for a batch of `studies`."""
     return {"erasures": await erasure_list.erasures(study_uid)}
 
 

@@ -48,5 +48,5 @@ async def _retire(departures: Retirement, *, who: str, confirmed: bool = False) 
 
 @ROUTES.add("POST /v1/away")
 async def _away(membership: Membership, *, until_us: int = 0) -> object:
-    """0 means that the node is not away."""
+    """`until_us` is the end of the absence; 0 withdraws the announcement."""
     return await membership.announce_absence(until_us)

@@ -28,7 +28,7 @@ async def _all_at_risk(at_risk: StudiesAtRisk) -> object:
 async def _preview_holders(
     context: NodeContext, copies: Replicator, *, allowed: list[str]
 ) -> object:
-    """`warning` says if deleted studies would come back with only these ids as holders."""
+    """Returns a `warning` if deleted studies would come back with only the `allowed` holders."""
     doubt = await copies.warn_of_holders(
         [n for n in context.other_archives() if n.hex() in allowed]
     )

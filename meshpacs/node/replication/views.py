@@ -62,9 +62,9 @@ class AlwaysOnView(Frozen):
 
     names: tuple[str, ...]
     since_us: Micros
-    """They have the studies that were made or used since this day; 0 if they have all."""
+    """The always-on members have all studies made or used since this day; 0 if they have all."""
     missing_bytes: int
-    """The size of the studies that none of them has."""
+    """The size of the studies that no always-on member has."""
     lacking_bytes: int
     """How much more space they would have to offer for all studies."""
     unmoved: tuple[str, ...]
@@ -174,9 +174,9 @@ class CopiesView(Frozen):
     at_risk: tuple[StudyAtRisk, ...] = ()
     """The requested part of the list of studies at risk. A study with two risks is listed twice."""
     at_risk_more: int = 0
-    """Entries that follow this part."""
+    """The number of studies at risk after those in `at_risk`."""
     at_risk_hidden: int = 0
-    """Entries of this part that are left out, because this clinic may not read their studies."""
+    """Entries that `at_risk` leaves out, because this clinic may not read their studies."""
 
     @property
     def own_studies(self) -> int:

@@ -104,7 +104,7 @@ class PeerView(VerdictView):
     mend: str
     """The remedy for the last error."""
     blamed: int
-    """Violations of the protocol since this node started."""
+    """How often the member has violated the protocol since this node started."""
     away_until_us: Micros = 0
     """The end of the member's announced absence; 0 if there is none."""
     expected: bool = True

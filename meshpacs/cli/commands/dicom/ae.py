@@ -73,18 +73,21 @@ def ae() -> None:
     help="Send images in this transfer syntax if possible, such as ExplicitVRLittleEndian. "
     "Default: as stored.",
 )
-@click.option("--shared", is_flag=True, help="Other clinics may have this node send to it.")
+@click.option(
+    "--shared", is_flag=True, help="Let other clinics send studies to this AE, through this node."
+)
 @click.option(
     "--online",
     is_flag=True,
-    help="Show it studies of other clinics as ONLINE, if it hides NEARLINE ones.",
+    help="Report other clinics' studies as ONLINE. Use this if the AE hides NEARLINE studies.",
 )
 @click.option(
     "--incomplete-fails/--incomplete-succeeds",
     default=None,
-    help="If clinics did not answer, end all its searches with an error and its retrievals with a "
-    "warning, or none, if it would retry without end. Default: a search for a patient fails if it "
-    "finds nothing.",
+    help="What the AE is told if a clinic has not answered. With --incomplete-fails, its "
+    "searches end with an error and its retrievals with a warning. Use "
+    "--incomplete-succeeds if it would retry without end. Default: only a search for a "
+    "patient that finds nothing fails.",
 )
 @click.option(
     "--may-reject",
@@ -94,8 +97,9 @@ def ae() -> None:
 @click.option(
     "--local-ids/--no-local-ids",
     default=None,
-    help="Give it other clinics' confirmed priors under this clinic's Patient ID. Default for a "
-    "new AE that may find and retrieve, and is not shared. Decline it for an archive or a program.",
+    help="Give the AE other clinics' confirmed priors under this clinic's Patient ID. This "
+    "is the default for a new AE that may find and retrieve, and is not shared. Use "
+    "--no-local-ids for an archive or an analysis program.",
 )
 def add(title: str, host: str, home: Home, **options: Any) -> Output:
     """Allow a modality or workstation (an AE) to connect to this node.
@@ -159,7 +163,7 @@ def remove(title: str, host: str | None, home: Home) -> Output:
 def list_(home: Home) -> Output:
     """Show each AE with its last contact, study and refusal, and those that other clinics share.
 
-    Recent callers that were refused follow, also those that are not listed.
+    It also shows the callers that were recently refused, even if they are not listed.
     """
     from meshpacs.dicom.ae_activity import activity_of, refused_callers
     from meshpacs.dicom.ae_registry import read_ae_registry

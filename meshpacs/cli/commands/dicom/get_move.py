@@ -39,7 +39,9 @@ def selection_options(command: Command) -> Command:
             "keys", nargs=-1, callback=AE_KEYS, required=True, metavar="STUDY_UID|KEY=VALUE…"
         ),
         click.option(
-            "--level", type=LEVELS, help="The level to send. Default: that of the lowest key."
+            "--level",
+            type=LEVELS,
+            help="The Query/Retrieve Level of the request. Default: that of the lowest key.",
         ),
     )
 
