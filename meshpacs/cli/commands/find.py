@@ -114,7 +114,7 @@ NOUNS = {"PATIENT": "patient", "STUDY": "study", "SERIES": "series", "IMAGE": "i
 @click.option(
     "--with-strangers",
     is_flag=True,
-    help="Also list other patients who have the same Patient ID as this clinic's one.",
+    help="Also list other patients who merely share the Patient ID of this clinic's patient.",
 )
 @emergency_option
 @keep_option

@@ -502,6 +502,7 @@ def _reading_list(request: Request, search: Search) -> str:
 
     Its second part is the sealed search, without its page. That outlasts the session and a restart,
     although the node stores nothing, and the address shows no patient to a proxy's log.
+    Only the same user can open it, for a week.
     """
     session = session_of(caller_of(request))
     return f"{session.keep(search)}.{session.seal(msgspec.json.encode(replace(search, pages=())))}"
