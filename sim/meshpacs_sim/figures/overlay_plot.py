@@ -2,6 +2,8 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import product
+from math import dist
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +23,13 @@ MAX_NAMES = 100
 """In a larger graph only the origin and the holders have their names written, up to this number."""
 
 NAME_CHARACTERS = 24
+
+SIDES = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
+GAPS = (0, 6, 12, 20, 30)
+"""The directions in which a label can stand from its node, and its distances in points."""
+
+ARROWHEAD_WEIGHT = 40
+"""Covering a corner of an arrowhead is as bad as covering this many dots of a link."""
 
 CLEAR_ARROWS = 60
 """More arrows of one kind fade, so that the paths to the holders stay visible."""
@@ -76,8 +85,8 @@ def overlay_plot(view: OverlayView, note: str) -> Plot:
         ):
             _arrows(axes, places, pairs, label, size, color=ink, linewidth=width, linestyle=dashes)
         _nodes(axes, places, view, size)
-        _names(axes, places, view, size)
         figure.legend(loc="outside lower left", ncols=3)
+        _names(axes, places, view, size)
     return Plot("overlay", "The overlay and one query", note, figure)
 
 
@@ -170,22 +179,81 @@ def _nodes(axes: "Axes", places: Mapping[int, Any], view: OverlayView, size: flo
 
 
 def _names(axes: "Axes", places: Mapping[int, Any], view: OverlayView, size: float) -> None:
-    chief = [*view.origins, *view.holders][:MAX_NAMES]
-    for node in view.names if len(view.names) <= MAX_NAMES else dict.fromkeys(chief):
-        name = view.names[node]
-        is_chief = node in chief
-        label = name if len(name) <= NAME_CHARACTERS else f"{name[: NAME_CHARACTERS - 1]}…"
-        if node in view.arrived_us:
-            label += f"\n{view.arrived_us[node] / 1000:,.1f} ms"
-        axes.annotate(
-            label,
-            places[node],
-            (0, 10 if is_chief else 2 + size**0.5 / 2),
-            textcoords="offset points",
-            ha="center",
-            size=8 if is_chief else 6.5,
-            weight="bold" if is_chief else "normal",
-            style="italic" if view.coordinates and node not in view.coordinates else "normal",
-            bbox={"boxstyle": "square,pad=0.05", "fc": "white", "ec": "none", "alpha": 0.7},
-            zorder=6 if is_chief else 4,
-        )
+    """Write each label where it covers least, and leave out one that would cover a node or a label.
+
+    A label that is not next to its node gets a line to it. All lengths here are in points.
+    """
+    figure = axes.get_figure(root=True)
+    assert figure is not None
+    figure.draw_without_rendering()  # computes the position of the panel
+    scale = 72 / figure.dpi
+    spots = {node: axes.transData.transform(place) * scale for node, place in places.items()}
+    marked = [*view.origins, *view.holders]
+    radii = {node: 8 if node in marked else 1 + size**0.5 / 2 for node in spots}
+    taken = {node: (*(spots[node] - r), *(spots[node] + r)) for node, r in radii.items()}
+    written: list[tuple[float, ...]] = []
+    lines = [*view.links] + 4 * [*view.to_holders]  # these paths matter most
+    dots, weights = _dots_of_lines(axes, [(spots[one], spots[other]) for one, other in lines])
+    left, low, right, high = np.array(axes.bbox.padded(8 / scale).extents) * scale
+    chief = marked[:MAX_NAMES]
+    others = view.names if len(view.names) <= MAX_NAMES else ()
+    crowded_first = sorted(others, key=lambda it: sum(dist(spots[it], at) for at in spots.values()))
+    left_out = 0
+    for node in dict.fromkeys([*chief, *crowded_first]):
+        text = _label(axes, places[node], view, node, is_chief=node in chief)
+        spot, half = spots[node], text.get_window_extent().size * scale / 2 + 1
+        near = (np.abs(dots - spot) < 2 * half + radii[node] + GAPS[-1]).all(axis=1)
+        near_dots, near_weights = dots[near], weights[near]
+        boxes = np.reshape([*(box for it, box in taken.items() if it != node), *written], (-1, 4))
+        free = []
+        for gap, side in product(GAPS, np.array(SIDES)):
+            centre = spot + side * (half + radii[node] + gap)
+            line = np.linspace(spot + side * radii[node], centre - side * half, 1 + gap // 2)
+            parts = np.array([(*(centre - half), *(centre + half)), *np.tile(line[1:], 2)])
+            overlaps = (boxes[:, None, :2] < parts[:, 2:]) & (boxes[:, None, 2:] > parts[:, :2])
+            is_inside = (parts[0, :2] > (left, low)).all() and (parts[0, 2:] < (right, high)).all()
+            if is_inside and not overlaps.all(axis=2).any():
+                covered = near_weights[(np.abs(near_dots - centre) < half + 1).all(axis=1)].sum()
+                free.append((covered + 3 * gap, centre, parts, line[-1], gap or side.all()))
+        if not free:
+            text.remove()
+            left_out += 1
+            continue
+        _, centre, parts, corner, has_line = min(free, key=lambda place: place[0])
+        text.xyann = centre - spot
+        written += map(tuple, parts)
+        if has_line:
+            ends = axes.transData.inverted().transform(np.array((spot, corner, centre)) / scale)
+            axes.plot(*ends.T, color=INK, linewidth=0.5, zorder=3)
+    if left_out:
+        figure.text(0.99, 0.01, f"Labels without room: {left_out}", ha="right", size=6.5)
+
+
+def _dots_of_lines(axes: "Axes", links: Sequence[Any]) -> tuple[Any, Any]:
+    """Dots on the links and the arrowheads, and how much a label loses by covering each."""
+    along = [np.linspace(one, other, 2 + int(dist(one, other) / 2)) for one, other in links]
+    heads = [arrow.get_path().transformed(axes.transData).vertices for arrow in axes.patches]
+    corners = np.reshape([np.array(head)[-4:-1] for head in heads], (-1, 2)) * 72 / axes.figure.dpi
+    dots = np.concatenate((corners, *along))
+    return dots, np.where(np.arange(len(dots)) < len(corners), ARROWHEAD_WEIGHT, 1)
+
+
+def _label(axes: "Axes", place: Any, view: OverlayView, node: int, *, is_chief: bool) -> Any:
+    name = view.names[node]
+    label = name if len(name) <= NAME_CHARACTERS else f"{name[: NAME_CHARACTERS - 1]}…"
+    if node in view.arrived_us:
+        label += f"\n{view.arrived_us[node] / 1000:,.1f} ms"
+    return axes.annotate(
+        label,
+        place,
+        (0, 0),
+        textcoords="offset points",
+        ha="center",
+        va="center",
+        size=8 if is_chief else 6.5,
+        weight="bold" if is_chief else "normal",
+        style="italic" if view.coordinates and node not in view.coordinates else "normal",
+        bbox={"boxstyle": "square,pad=0.05", "fc": "white", "ec": "none"},
+        zorder=4,
+        in_layout=False,
+    )

@@ -5,7 +5,7 @@ other networks or for a junction of links (`hyperedge`). Nodes in one town have 
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import numpy as np
 
@@ -20,14 +20,25 @@ ATTRIBUTES = (("latitude", "lat"), ("longitude", "lon", "lng", "long"))
 
 
 def place_of(attributes: Mapping[str, object]) -> tuple[float, float]:
-    """Latitude and longitude of a node in degrees; NaN if one is missing or impossible."""
+    """Latitude and longitude of a node as the file has them; NaN if one is missing."""
     texts = {key.lower(): str(value).strip() for key, value in attributes.items()}
     found = [next((texts[key] for key in keys if key in texts), "") for keys in ATTRIBUTES]
     if all(map(is_decimal, found)):
         latitude, longitude = (float(text.replace(",", ".")) for text in found)
-        if abs(latitude) <= 90 and abs(longitude) <= 360:
-            return latitude, longitude
+        return latitude, longitude
     return math.nan, math.nan
+
+
+def possible_places(places: Floats, names: Sequence[str]) -> tuple[Floats, list[str]]:
+    """The places with NaN for those that cannot be degrees, and a note if there are such."""
+    wrong = (np.abs(places[:, 0]) > 90) | (np.abs(places[:, 1]) > 360)
+    notes = [
+        f"Impossible coordinates are ignored ({wrong.sum():,} of {len(names):,} nodes), so they "
+        f"give no latencies: {names[at]!r} has latitude {places[at, 0]:.10g} and longitude "
+        f"{places[at, 1]:.10g}. Convert them to degrees, or exchange the two if they are swapped."
+        for at in np.flatnonzero(wrong)[:1]
+    ]
+    return np.where(wrong[:, None], np.nan, places), notes
 
 
 def great_circle_m(here: Floats, there: Floats) -> Floats:

@@ -26,6 +26,7 @@ from meshpacs_sim.graphs.file_edges import (
     no_such_latency,
     node_name,
     node_number,
+    unit_in_title,
 )
 from meshpacs_sim.table_files import (
     MAX_TITLE_ROWS,
@@ -111,7 +112,6 @@ class _Reader:
     def __init__(self, path: Path, latency: str | int, unit_us: Micros, *, named: bool) -> None:
         self._path = path
         self._latency = latency
-        self._unit_us = unit_us
         self._named = named
         self._indexes: dict[str, int] = {}
         """The index of each name."""
@@ -122,6 +122,7 @@ class _Reader:
         self._header_line, self._titles = self._header()
         self._ends = _end_columns(self._titles) or (0, 1)
         self._latency_column = self._find_latency_column()
+        self._unit_us = unit_in_title(self._latency_title(), unit_us)
         self._width = 0
         """The most cells in a row that has more than the two nodes."""
 
@@ -283,6 +284,14 @@ class _Reader:
             if column_name(self._latency) in titles:
                 return titles.index(column_name(self._latency))
         return None
+
+    def _latency_title(self) -> str:
+        column = self._latency_column
+        if column is None or column >= len(self._titles):
+            return str(self._latency)
+        title, following, *_ = *self._titles[column:], ""
+        # Spaces also separate `delay (us)`.
+        return title + following if following.startswith(("(", "[")) else title
 
     def _latency_in(self, number: int, cells: list[str], attributes: dict[str, str]) -> float:
         column = self._latency_column

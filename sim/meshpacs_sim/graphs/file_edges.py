@@ -10,17 +10,21 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import Micros
 from meshpacs_sim.graphs.csr import Floats, Int64s
 from meshpacs_sim.table_files import NOT_MEASURED, whole_number
 
 _DECIMAL = re.compile(r"[-+]?(?:[0-9]+[.,]?[0-9]*|[.,][0-9]+)(?:[eE][-+]?[0-9]+)?")
 _THOUSANDS = re.compile(r"[1-9][0-9]{0,2},[0-9]{3}")
 
-TIME_UNITS_US = {"ns": 1e-3, "us": 1, "\u00b5s": 1, "\u03bcs": 1, "ms": 1e3, "s": 1e6}
+TIME_UNITS_US = {"ns": 1e-3, "us": 1, "\u00b5s": 1, "\u03bcs": 1, "ms": 1e3, "s": 1e6} | {
+    prefix + word: unit_us
+    for prefix, unit_us in (("nano", 1e-3), ("micro", 1), ("milli", 1e3), ("", 1e6))
+    for word in ("sec", "secs", "second", "seconds")
+}
 """The units that a latency may have, as in the graphs of the simulator Shadow; µ has two codes."""
 
 _LATENCY = re.compile(rf"(?!-)({_DECIMAL.pattern})\s*({'|'.join(TIME_UNITS_US)})?")
+_TITLE_UNIT = re.compile(rf"[\s_(\[]({'|'.join(TIME_UNITS_US)})[)\]]?$")
 
 _OTHER_QUANTITY = re.compile(r"loss|speed|bandw|capac|bps|jitter|dist|length|label|type|id$|key|km")
 """Matches the names of attributes that have numbers, but no latencies."""
@@ -75,7 +79,13 @@ def can_be_latencies(name: str, values: Iterable[object]) -> bool:
     return are_times and not _OTHER_QUANTITY.search(name.lower())
 
 
-def latency_of(value: object, place: str, unit_us: Micros) -> float:
+def unit_in_title(title: str, otherwise_us: float) -> float:
+    """The unit with which the name of a column or attribute ends: `delay (us)`, `delay_us`."""
+    found = _TITLE_UNIT.search(title.lower())
+    return TIME_UNITS_US[found[1]] if found else otherwise_us
+
+
+def latency_of(value: object, place: str, unit_us: float) -> float:
     """The latency in a cell or an attribute in microseconds; NaN if it is missing.
 
     `unit_us` is the unit of a plain number.

@@ -94,7 +94,11 @@ def read_graph(
     places = places[inside]
     located = np.flatnonzero(~np.isnan(places[:, 0])).tolist()
     if located and us_per_m is None:
-        notes.append("Coordinates give no latencies, as roads or mesh.topology.coordinates is set.")
+        notes.append(
+            "The coordinates give no latencies, because the scenario sets roads, or has "
+            "mesh.topology.coordinates = false. Links without a latency get "
+            + ("one from roads." if edges.latencies_us is None else "the median of the others.")
+        )
     latencies_us = None
     if edges.latencies_us is not None or located:
         ends = np.stack((one[kept], other[kept]))

@@ -13,15 +13,15 @@ from xml.etree import ElementTree as ET
 import numpy as np
 
 from meshpacs.common.errors import LocalFault
-from meshpacs.common.ids import Micros
 from meshpacs.common.text_files import decoded
-from meshpacs_sim.graphs.coordinates import place_of
+from meshpacs_sim.graphs.coordinates import place_of, possible_places
 from meshpacs_sim.graphs.file_edges import (
     FileEdges,
     can_be_latencies,
     latency_of,
     no_such_latency,
     node_name,
+    unit_in_title,
 )
 from meshpacs_sim.table_files import file_bytes
 
@@ -47,7 +47,7 @@ _GML_DIALECTS = re.compile(
 
 
 def read_with_networkx(
-    path: Path, form: Format, latency: str | int, unit_us: Micros, names: str
+    path: Path, form: Format, latency: str | int, unit_us: float, names: str
 ) -> FileEdges:
     """Read a file. `latency` is an attribute of edges, and `names` one of nodes, or `id`.
 
@@ -58,7 +58,18 @@ def read_with_networkx(
     if not graph.number_of_edges():
         raise LocalFault(f"{path}: the file has no edges.", "Name another file.")
     labels = _labels(path, graph, names, NAME_ATTRIBUTES[form])
+    nodes = list(graph.nodes(data=True))
+    junctions = [at for at, (_, values) in enumerate(nodes) if values.get("hyperedge") in (1, "1")]
+    for at in junctions:
+        if labels[at] == "None":  # as the Topology Zoo labels them
+            labels[at] = f"junction {nodes[at][0]}"
     unique, notes = _made_unique(labels, ids=list(graph))
+    if junctions:
+        notes.append(
+            f"Junctions of links ({len(junctions):,} with `hyperedge`, such as "
+            f"{unique[junctions[0]]!r}) count as nodes: they search, hold studies and add a hop."
+        )
+    places, impossible = possible_places(np.array([place_of(it) for _, it in nodes]), unique)
     index = {node: at for at, node in enumerate(graph)}
     defaults = graph.graph.get("edge_default", {})
     edges = [
@@ -72,6 +83,7 @@ def read_with_networkx(
     ]
     latencies = None
     if latency:
+        unit_us = unit_in_title(str(latency), unit_us)
         where = (f"{path}, edge {unique[one]} to {unique[other]}" for one, other, _ in edges)
         given = (values.get(latency) for *_, values in edges)
         latencies = np.array([*map(partial(latency_of, unit_us=unit_us), given, where)])
@@ -84,8 +96,8 @@ def read_with_networkx(
         latencies_us=latencies,
         unused=candidates,
         directed=graph.is_directed(),
-        notes=notes,
-        places=np.array([place_of(values) for _, values in graph.nodes(data=True)]),
+        notes=notes + impossible,
+        places=places,
     )
 
 
@@ -106,7 +118,7 @@ def _parsed(path: Path, form: Format) -> Any:
     except Exception as error:  # networkx raises many types for a damaged file
         raise LocalFault(
             f"{path} cannot be read as {form}: {error}.",
-            "Correct that, or save the graph again as GraphML, GML or an edge list.",
+            "Correct that in the file, or save all its links as one edge list.",
         ) from error
 
 

@@ -201,7 +201,8 @@ class Snap:
     """The attribute or column with each link's one-way latency: its name, or the column's number
     from 1. It replaces `roads` between neighbours."""
     latency_unit: Literal["us", "ms", "s"] = "ms"
-    """Unit of these latencies, unless a value has its own, as in `10 ms`."""
+    """Unit of these latencies, unless a value has its own, as in `10 ms`, or the name of the
+    column or attribute ends with one, as in `delay (us)` or `delay_us`."""
     coordinates: bool = True
     """GraphML and GML: a link without a latency gets that of a fibre twice as long as the distance
     between its nodes' `Latitude` and `Longitude`. Off if the scenario sets `roads`."""

@@ -11,7 +11,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from meshpacs_sim.figures.figure import NOTHING, SERIES, Plot, plain
+from meshpacs_sim.figures.figure import NOTHING, SERIES, THIN, Plot, plain
 from meshpacs_sim.figures.hit_rate_plot import CHOSEN, CostPanel, CostPoint, hit_rate_plot
 from meshpacs_sim.figures.html_page import Table
 from meshpacs_sim.lab.dotted_keys import value_at
@@ -113,13 +113,15 @@ def cheapest_lines(summaries: Sequence[Summary]) -> Iterator[str]:
     along = _along(points, keys)
     joined = [point for point in points if point.values.get(along) is not None]
     roles = _roles(joined, along, _varying(joined, keys))
+    prices = " or ".join(f"{cost:,.10g}" for cost in sorted({it.copy_cost for it in points}))
     for panel in _panels(points, roles, _curve_names(points, roles.curves)):
         if table := panel.table:
             yield f"\n{panel.title}".rstrip()
+            yield f"Each copy after the first costs {prices} messages (measure.copy_cost)."
             yield "The cheapest setting for a hit rate, in messages per query with its copies:"
             for at, target in enumerate(table.heads[1:], 1):
                 chosen = [f"{row[0]}, {row[at]}" for row in table.rows if CHOSEN in row[at]]
-                setting = "".join(chosen).replace(CHOSEN, "").strip(", ")
+                setting = "".join(chosen).replace(CHOSEN, "").replace(THIN, ",").strip(", ")
                 yield f"{target}: {setting or 'not reached'}"
 
 

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from meshpacs_sim.cli import main
-from meshpacs_sim.figures.overlay_plot import _map
+from meshpacs_sim.figures.overlay_plot import _map, overlay_plot
 from meshpacs_sim.graphs.graph_files import read_graph
 from meshpacs_sim.lab import Scenario, load, run
 from meshpacs_sim.lab.grid import Grid
@@ -89,6 +89,47 @@ def test_a_map_crosses_the_date_line_and_hides_no_node(tmp_path):
     assert min(math.dist(*pair) for pair in combinations(places.values(), 2)) > 0.02
 
 
+@pytest.mark.expensive
+def test_no_label_covers_another_or_a_node(tmp_path):
+    graph = europe()
+    for twin in range(12):
+        graph.add_node(f"Vienna {twin}", **graph.nodes["Vienna"])
+        graph.add_edge("Vienna", f"Vienna {twin}")
+    view = view_of(run(Scenario.of(tables_with(graph, tmp_path)), quiet=True).results)
+    (axes,) = overlay_plot(view, "").figure.axes
+    boxes = [text.get_window_extent() for text in axes.texts]
+    assert len(boxes) >= len(CAPITALS)
+    assert not any(one.overlaps(other) for one, other in combinations(boxes, 2))
+    spots = axes.transData.transform([*_map(view).values()])
+    assert not any(box.padded(3).count_contains(spots) for box in boxes)
+
+
+def test_impossible_coordinates_and_junctions_are_named(tmp_path):
+    graph = nx.path_graph(["Tokyo", "None"])
+    graph.add_node("Tokyo", Latitude=139.69, Longitude=35.68)
+    graph.add_node("None", hyperedge=1)
+    nx.write_gml(graph, tmp_path / "map.gml")
+    junctions, impossible = read_graph(tmp_path / "map.gml", us_per_m=0.01).notes
+    assert "'junction 1') count as nodes" in junctions
+    assert "'Tokyo' has latitude 139.69 and longitude 35.68. Convert" in impossible
+
+
+@pytest.mark.parametrize(
+    ("text", "latency"),
+    [
+        ("source,target,latency (us)\na,b,500", "latency (us)"),
+        ("source,target,Latency [\u00b5s]\n1,2,500", 3),
+        ("source target latency (us)\na b 500", "latency"),
+        ("a b {'delay_us': 500}", "delay_us"),
+        ("source,target,delay (s)\na,b,0.5 milliseconds", 3),
+        ("source,target,status\na,b,0.5", 3),
+    ],
+)
+def test_a_latency_has_the_unit_of_its_value_or_else_of_its_title(tmp_path, text, latency):
+    (tmp_path / "edges").write_text(text, encoding="utf-8")
+    assert read_graph(tmp_path / "edges", latency=latency).latencies_us[0] == 500
+
+
 def test_roads_replace_the_coordinates_even_with_their_default_values(tmp_path):
     tables = tables_with(europe(), tmp_path)
     on_map = Scenario.of(tables)
@@ -101,7 +142,7 @@ def test_roads_replace_the_coordinates_even_with_their_default_values(tmp_path):
         Scenario.of({"roads": {"model": "constant"}}).vary(tables),
     ):
         assert RunInputs(scenario).latencies_us is None
-        assert "Coordinates give no latencies" in RunInputs(scenario).file_warnings()[0]
+        assert "without a latency get one from roads" in RunInputs(scenario).file_warnings()[0]
 
 
 def test_a_map_that_ran_with_drawn_latencies_keeps_them(tmp_path, capsys):
