@@ -6,6 +6,9 @@ reported and skipped. Links are followed, but no folder is searched twice.
 Nothing in a zip file is trusted: neither sizes nor names nor offsets. Nothing is unpacked to a name
 that the zip file has chosen, and zip files in zip files are not opened. The standard library's many
 errors for damaged zip files all mean here that this file cannot be read, and the next one may.
+
+If a DICOMDIR lists missing files, they are counted and the rest is stored. If all seem to be
+missing although images were found, only the DICOMDIR is malformed or misplaced.
 """
 
 import io

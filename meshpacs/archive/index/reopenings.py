@@ -14,6 +14,10 @@ A late image reopens a study if its series needs a report (`images_to_read`). Bu
 reformats look like a workstation's, and an ultrasound still like a screen capture. So the receiving
 node also goes by the sender: what the examining AE sends later was acquired. An unread image costs
 more than a needless addendum, so doubt reopens.
+
+Behind a router with one AE title, a workstation's reformat therefore reopens, too. An order counts
+by the study's UID, or by accession number and Patient ID. A question counts until it is answered or
+withdrawn. A report from practice software covers the images that were here when it arrived.
 """
 
 import sqlite3

@@ -6,6 +6,10 @@ be wrong, and a rebuilt index has new times of arrival. So a study without a row
 
 A study that is deleted to make room has a row if it is unread then, so that the reading list can
 ask its holders for it. The row of a deleted study ends with its record (`absent_records.py`).
+
+An old import still waits if it has an order, a question or a draft, or if its date is missing,
+before 1981 or before the patient's birth. So it does after further images that come from a
+modality, are recent, or are imported more than 30 days after its first.
 """
 
 import json

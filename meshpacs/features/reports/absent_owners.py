@@ -8,6 +8,9 @@ A text that was signed while the owner was off waits at the signer's clinic. So 
 count too: the clinics that have signed one of its reports, and those that this clinic has asked
 about it. One whose absence is covered counts only if it has stated that some addendum waits there.
 No other absent clinic counts.
+
+If this clinic owns the study with the absent one, the warning is also in the practice software's
+result.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -1,4 +1,9 @@
-"""`Reports`: lists, drafts, signs and receives the reports of a study."""
+"""`Reports`: lists, drafts, signs and receives the reports of a study.
+
+Each user has their own draft, and sees who else has one. If a colleague signs first, the text is
+offered as an addendum. Signing stops if the study has changed since it was shown, and warns if MPPS
+has announced more images than have arrived.
+"""
 
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager, suppress

@@ -2,6 +2,9 @@
 
 The owner makes the instance. So it stays the study's only owner, and its corrections, restrictions
 and erasures apply to the report as they do to the images.
+
+Of several owners, the one with the most images gets the report. Both clinics audit the signing. A
+former member's study can be reported only after its handover.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,8 @@
-"""`Compaction`: rewrites the databases after erasures, so that no erased name stays in them."""
+"""`Compaction`: rewrites the databases after erasures, so that no erased name stays in them.
+
+A compaction needs free space of twice the database's size. A store or retrieval interrupts it,
+except in its last phase, for which they wait about 10 s for each GB. Searches never wait.
+"""
 
 from collections.abc import Callable, Iterator
 from math import inf

@@ -1,4 +1,7 @@
-"""`ErasureList`: the erasures and restrictions that a node knows, with the members' receipts."""
+"""`ErasureList`: the erasures and restrictions that a node knows, with the members' receipts.
+
+It shows the newest 1,000 studies one by one, and older ones as batches.
+"""
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress

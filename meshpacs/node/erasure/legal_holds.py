@@ -1,4 +1,7 @@
-"""`LegalHolds`: keeps studies that no member may erase or remove (PROTOCOL 11)."""
+"""`LegalHolds`: keeps studies that no member may erase or remove (PROTOCOL 11).
+
+Erased images are deleted seven days after their study's hold has ended.
+"""
 
 from collections.abc import Collection
 

@@ -1,6 +1,8 @@
 """`LocalDeletion` deletes a study from this node's archive, the last known copy only on request.
 
 No other member is told to delete anything (PROTOCOL 11).
+
+If two clinics delete the last two copies at the same moment, at least one of them is refused.
 """
 
 from collections import Counter

@@ -3,6 +3,16 @@
 A patient is erased with their last study, which is known to be the last only if all members have
 answered. If a store names such a patient, the erasure signs a note about the patient, too. The
 stores then remove their rows; see `decisions/`.
+
+A study takes along its questions, drafts, private measurements, unsent reports and results,
+worklist entry, order, performed steps, work items and damaged files. They go at once, and again
+after a restore. If the erasure awaits approval, or was not ordered here, they go when it is final;
+drafts, measurements and questions are hidden until then.
+
+A patient takes along the other such records, messages, proposals and matches. These stay: links
+without their names, so that a restriction covers both IDs; the signed notes; appointments; work
+items for today or later; and after `wrong-patient`, refused messages about the patient's other
+studies.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence

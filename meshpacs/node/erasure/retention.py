@@ -1,4 +1,9 @@
-"""Retention periods of this clinic's studies: `[retention]` in config.toml."""
+"""Retention periods of this clinic's studies: `[retention]` in config.toml.
+
+During the period or a legal hold, a part can be erased only as `wrong-patient`, or as `faulty` if
+it is a report, attachment or measurement, and never the last image. Its files stay for the period
+that was configured on that day. All hidden files of a study are deleted together.
+"""
 
 from collections.abc import Collection, Iterator
 from contextlib import aclosing

@@ -4,6 +4,11 @@ A workstation or router may just have sent the old images back. Such a study is 
 gets it until an administrator accepts it. A corrected one shows, unless its patient had asked for
 the erasure. Images count as corrected if their UID or their patient is new. If only a part was
 erased, `returned_parts.py` erases it again, so that the other images show.
+
+After `faulty`, other content in the same transfer syntax counts as corrected. One unchanged image
+withholds a corrected study. For an erasure before 0.10.0, or after a rebuild of the index, only the
+same bytes are recognised. Without the index and `owners.sqlite`, only this clinic's erasures count,
+and the sender is taken from the files. A restore onto a new archive disk forgets the acceptance.
 """
 
 from collections.abc import Collection, Iterator

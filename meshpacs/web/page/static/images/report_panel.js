@@ -1,4 +1,10 @@
-/** The panel beside the viewer: a study's reports, and the editor that saves a draft as it is typed. */
+/**
+ * The panel beside the viewer: a study's reports, and the editor that saves a draft as it is typed.
+ *
+ * It keeps the text while the session has ended or the node is off, and follows what the user writes in
+ * another tab. If both tabs are typed in, each offers the other's text. Each open prior gets a line with
+ * its report.
+ */
 
 import { loadWith, refreshSoon, update } from "../live.js";
 import { ask, pageText, Refusal } from "../node_requests.js";
