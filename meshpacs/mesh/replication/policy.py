@@ -78,6 +78,9 @@ class Policy:
 
         The square root of the demand minimises the expected size of a blind search (Cohen and
         Shenker, "Replication strategies in unstructured peer-to-peer networks", 2002).
+
+        It is called when a study is received or used, and daily. A fraction is rounded up for a
+        matching share of the studies, which a node chooses by a hash of the UID.
         """
         exact = self.per_root * math.sqrt(study.demand)
         wanted = math.ceil(min(exact, study.demand))  # one user needs no second copy
@@ -121,6 +124,10 @@ class Policy:
 
         The first of the groups below in which a member has room gets the copy. Within a group,
         `choose_holder` takes the emptiest of the members that add the most hours, or nearly so.
+
+        Callers pass the partners and users that are online, and have space and no lease of the
+        study. If a subclass finds no place for a needed copy, a node asks the default after an
+        hour at the latest; the simulator does not.
         """
         if not users:
             return choose_holder(candidates, holders_hours, size_bytes)
@@ -143,6 +150,8 @@ class Policy:
 
         The study has its wanted copies, and all `candidates` have room for it. `hours` has the
         usual hours of the members. None leaves the study where it is.
+
+        It is called hourly, for the youngest study first, if a member would add `gain_hours`.
         """
         return self._adding_hours(candidates, union(hours[holder] for holder in study.holders))
 

@@ -1,6 +1,9 @@
 """`OwnPolicy`: runs the class that `copies.policy` names, and the default once that has failed.
 
 The class runs in a process of its own, because a thread that hangs cannot be ended.
+
+Its output is discarded. A failure is reported without the exception's text, which could name a
+study.
 """
 
 import pickle

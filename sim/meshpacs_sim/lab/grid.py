@@ -1,4 +1,8 @@
-"""The runs of a sweep: every combination of the values in `[sweep]`, with every seed."""
+"""The runs of a sweep: every combination of the values in `[sweep]`, with every seed.
+
+Later values win: whole tables are set before single keys, and `[[sweep.points]]` before the grid. A
+point whose strategy lacks a swept key runs once, without the key.
+"""
 
 import itertools
 from collections import Counter

@@ -2,6 +2,9 @@
 
 Searches take seconds and sessions hours, so no node comes or goes during a search. All queries of a
 batch start at the moment of its first query, and see the same nodes online.
+
+Given the same links, full floods send the same messages as in the engine. But each simulator builds
+its own overlay and places its own copies, by the same rules with other random choices.
 """
 
 from bisect import bisect_right

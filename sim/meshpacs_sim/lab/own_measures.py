@@ -2,6 +2,8 @@
 
 A count for a query becomes a column of `queries`; the other measures become rows of `totals`. The
 end of a name says which kind it is, so a report needs no other description of it.
+
+Totals and means include the warm-up.
 """
 
 import re

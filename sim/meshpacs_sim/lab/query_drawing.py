@@ -1,4 +1,11 @@
-"""Collects the table `overlay`: the links, the holders and the path of `measure.drawn_query`."""
+"""Collects the table `overlay`: the links, the holders and the path of `measure.drawn_query`.
+
+The column `what` tells the rows apart. A `link` has both ends in `node` and `peer`. A `query` is a
+first arrival, with sender, receiver, `hop` and `arrived_us`; a `duplicate` is a later one. A
+`recall` goes directly from the origin to a node whose answer is missing; `reached` in `queries`
+counts that node, and the plot does not. `origin`, `holder`, `offline` and `place` mark a node, and
+so does `receiver` if no path is known.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

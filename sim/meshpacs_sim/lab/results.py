@@ -64,7 +64,8 @@ class QueryRow:
     complete: bool | None = False
     """Whether all members answered; None with the kernel, which does not know."""
     local: bool = False
-    """Whether the origin had a copy itself, which no other column counts."""
+    """Whether the origin had a copy itself, which no other column counts; for a patient, of another
+    clinic's study. The measure `retrievable_or_local` includes it."""
 
 
 _TYPES: dict[Any, str] = {Int32: "int32", int: "int64", float: "float64", str: "string"}

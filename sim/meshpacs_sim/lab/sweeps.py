@@ -3,6 +3,10 @@
 Each run is written when it ends; workers return runs that share a history of copies together. Runs
 that the folder already has are not repeated, so that an interrupted sweep continues, and more seeds
 or values add runs to it.
+
+A failed run does not stop the others. A saved run is repeated if other source code made it, or if
+its files are cut off or changed. Until then, reports leave out the first kind and refuse the
+second.
 """
 
 import gc

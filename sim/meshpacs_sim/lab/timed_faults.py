@@ -2,6 +2,8 @@
 
 A mass failure is cut out of the online times of the churn model, so that churn starts no failed
 node, and the kernel sees it too. The other faults change the engine's network.
+
+A slow link delays the messages of the protocol, but not the images of `[copies]`.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -1,6 +1,9 @@
 """Runs a scenario with `[viewers]`, and records how their browsers load the study.
 
 A content is a chunk here, a copy is a chunk that a browser has, and node 0 is the clinic.
+
+The tables `queries` and `messages` stay empty. Not modelled: packet loss, scrolling and slow hosts.
+The campaign `browsers` compares the model with real browsers.
 """
 
 from collections.abc import Mapping

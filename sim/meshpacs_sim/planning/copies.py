@@ -3,6 +3,9 @@
 A plan simulates days, while disks fill over years. So the archives are divided into `PERIODS`, and
 a sample of each is placed until the sites are full. Without moves the oldest studies come first, as
 they did in time. With moves the newest do, which is the state in which moves come to rest.
+
+Old priors are looked up equally often at any age, so a plan understates the gain of moves. Only a
+site without a limit of space gets an extra copy for the online hours that it adds.
 """
 
 from collections.abc import Iterable, Sequence

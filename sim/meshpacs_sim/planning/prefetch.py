@@ -2,6 +2,8 @@
 
 Each new study of a plan is an examination. A node selects among the priors that it can find at that
 moment. The results count the priors that it would select if it knew all of them.
+
+The cache has no limit, and nothing is prefetched before the simulated week begins.
 """
 
 from bisect import bisect_right, insort

@@ -2,6 +2,8 @@
 
 Nodes are online while their sites are open, they build and repair their overlay themselves, and
 messages are limited by the bandwidths of the plan.
+
+Without `--thorough` only the first repetition does this; the others assume that open sites answer.
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,8 @@
 """Simulates one repetition of a plan: when each prior is available, and the transfers of images.
 
 `simulation/transfers.py` moves copies and fetched images within the bandwidths.
+
+A fetch uses the holder from which it would finish first, and its study does not count as a copy.
 """
 
 import heapq

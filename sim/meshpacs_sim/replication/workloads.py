@@ -1,6 +1,9 @@
 """The studies that clinics store and request while they replicate, for `clinic_mesh.py`.
 
 Times are those of the scenario: the searches begin at 0, and the days of `[copies]` are negative.
+
+The searches of the workload `steady` are for a sample of `content.contents` studies, drawn anew
+each hour. Those with even numbers are rare; those with odd numbers are popular, and equally old.
 """
 
 from collections.abc import Iterator

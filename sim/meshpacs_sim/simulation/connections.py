@@ -2,6 +2,11 @@
 
 Each side of a control link knows it by its serial, which is higher than that of any earlier link.
 Both sides learn separately that a link has closed, so for a while one may hold it alone.
+
+Two members behind routers are called through a relay. If hole punching works at both, they stay
+connected without it. Otherwise their messages take the relay's detour, and the link ends when the
+relay goes offline; another replaces it at once. Not modelled: a relay's limits and bandwidth, the
+bytes of calls, and the links on which members wait for calls.
 """
 
 from collections import Counter

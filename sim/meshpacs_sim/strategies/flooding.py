@@ -14,6 +14,7 @@ repeats are counted but never queued, so that the queue stays small. `kernel.flo
 needs less memory, but it has no answers, and its nodes forward only first copies.
 
 Not modelled: the time to search an archive, and answers that wait for each other on a link.
+Nor are recalls, pruning, receipts, fixed time-outs of rings, and Gnutella's pings and link limits.
 """
 
 from abc import abstractmethod

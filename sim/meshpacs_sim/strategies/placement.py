@@ -65,6 +65,8 @@ class Placement(Parameters, Policy, ABC):
     def place(self, rates: npt.ArrayLike, nodes: int, seed: int) -> Copies:
         """Place copies of contents that are requested at these rates, in any unit.
 
+        An override returns `Copies.of_holders`, with a sorted list of nodes for each content.
+
         Raises:
             ValueError: the rates or the budget are impossible.
         """

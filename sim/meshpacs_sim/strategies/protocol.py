@@ -2,6 +2,14 @@
 
 The real engine of each node keeps the overlay. The protocol's messages share its links, so they
 meet the same latencies, bandwidths, churn and faults. docs/own-protocols.md is the manual.
+
+The kind of a query's first message counts as the kind that spreads it. `query_messages` counts that
+kind, or the kind `ask` if there is one. With `[copies]`, a clinic fetches its hit when the query
+ends. Across a partition, a message to a neighbour waits while their link lasts, and any other is
+lost. Adversaries of the kind `drop` send no messages; `lie` is refused.
+
+A run fails beyond 1,000 messages a node for one query, or `search.max_events_per_s` timers and
+other messages a node. A loop that neither sends nor sets a timer is not detected.
 """
 
 from abc import ABC, abstractmethod

@@ -9,6 +9,9 @@ In the long run owner replication leads to a proportional placement, because cop
 made as often as it is found. Path and random replication lead to the square root, because each
 search also makes as many copies as it was long (Cohen and Shenker 2002). Not modelled: how long
 copying takes, and the size of a copy.
+
+With `[copies]`, no walk is simulated, and `new_holders` is called after each fetch. The path then
+leads to the owner through random online clinics, and all online clinics count as visited.
 """
 
 from abc import ABC, abstractmethod

@@ -1,6 +1,10 @@
 """Study lists that stay open on the web page, and so repeat a sorted query to all clinics.
 
 The listed studies are separate from the contents that searches look for, and have no copies.
+
+Lists use the real protocol whatever `[search]` says, and stay open until the last search has ended,
+at least for `measure.duration_s`. The first refresh fetches all rows, which dominates a short run.
+Not modelled: filters such as *Unread*, and members that limit their readers.
 """
 
 import hashlib
