@@ -27,9 +27,8 @@ from meshpacs.web.dicomweb.app import OPERATIONS
 Row = tuple[str, ...]
 
 SYNTAX_ROOT = "1.2.840.10008.1.2"
-STORAGE_ROOT = "1.2.840.10008.5.1.4.1.1"
 INSTANCE_PATH = "/studies/{study}/series/{series}/instances/{instance}"
-"""The tables write `…` for these three, which most of their rows would repeat."""
+"""The tables write `…` for these two, which most of their rows would repeat."""
 
 FIND, RETRIEVE, MPPS = "C-FIND", "C-GET, C-MOVE", "N-CREATE, N-SET"
 
@@ -131,10 +130,10 @@ def tables() -> dict[str, list[Row]]:
 
 def lists() -> dict[str, list[str]]:
     """The lines of each level's list of query keys: one for each kind of matching."""
-    matching_of = itemgetter(2)
+    matching_of = itemgetter(1)
     return {
         f"{level} keys": [
-            f"- **{matching}**: {', '.join(f'{keyword} {tag}' for keyword, tag, _ in alike)}"
+            f"- **{matching}**: {', '.join(keyword for keyword, _ in alike)}"
             for matching, alike in groupby(
                 sorted(map(_query_key, keys), key=matching_of), matching_of
             )
@@ -165,17 +164,20 @@ def _services() -> Iterator[Row]:
 
 
 def _storage_classes() -> Iterator[Row]:
-    for uid, service in _sop_classes():
-        if service is Service.STORE and uid.name:
-            name = uid.name.removesuffix(" SOP Class").replace(" Storage", "")
-            yield name + " (retired)" * uid.is_retired, uid.replace(f"{STORAGE_ROOT}.", "…")
+    prefix, *others = uids.STORAGE_PREFIXES
+    yield "every storage class with this prefix, including newer ones", f"{prefix}…"
+    for uid in map(UID, others):
+        name = uid.name.removesuffix(" SOP Class").replace(" Storage", "")
+        yield name + " (retired)" * uid.is_retired, uid
 
 
 def _transfer_syntaxes() -> Iterator[Row]:
     for keyword, uid in uids.SYNTAX_KEYWORDS.items():
-        decoded = "with `pixel`" if uid in uids.DECODABLE_SYNTAXES else "no"
         short = uid.replace(f"{SYNTAX_ROOT}.", "…")
-        yield keyword, short, "yes" if uid in uids.UNCOMPRESSED_SYNTAXES else decoded
+        if uid in uids.UNCOMPRESSED_SYNTAXES:
+            yield keyword, short, "yes"
+        elif uid in uids.DECODABLE_SYNTAXES:
+            yield keyword, short, "with `pixel`"
 
 
 def _character_sets() -> Iterator[Row]:
@@ -197,8 +199,7 @@ def _query_key(key: Attribute) -> Row:
         matching = "number"
     else:
         matching = "wildcard" if key.vr in WILD_CARD_VRS else "list" if key.vr == "UI" else "value"
-    tag = f"({key.tag >> 16:04X},{key.tag & 0xFFFF:04X})"
-    return key.keyword, tag, matching
+    return key.keyword, matching
 
 
 def _association_parameters() -> Iterator[Row]:

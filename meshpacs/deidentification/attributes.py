@@ -2,6 +2,11 @@
 
 An unknown attribute is never copied. A value is treated by the VR that the dictionary has for its
 tag, whatever the file claims, and passes only if it can be brought into the form of that VR.
+
+What the IOD requires although the profile removes it, such as an animal's Responsible Person, stays
+empty. So do sequences without readable items. Codes, and names of structures, segments, beams and
+layers, get an ending from the key and the original if a word has become `X`, so that different ones
+stay different.
 """
 
 import re

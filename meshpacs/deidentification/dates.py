@@ -1,4 +1,11 @@
-"""`PatientDates`: shifts dates, and hides those that reveal the shift, the birth or a great age."""
+"""`PatientDates`: shifts dates, and hides those that reveal the shift, the birth or a great age.
+
+These become 1900-01-01: public dates (versions of context groups and templates, calibration,
+manufacture); placeholders (before 1905, after 2098, 1970-01-01, 1980-01-01, a 1 January over a
+month from the study), which keep their time; the birth date, except on a study of that day; and any
+date over 90 years before the study. In text, the year of birth alone is hidden, too. An age above
+90 becomes 90, also as a measurement. A missing or zero age is computed from the birth date.
+"""
 
 import re
 from datetime import date, timedelta

@@ -1,4 +1,7 @@
-"""De-identifies the files of a folder, without a node. A later run handles only the changes."""
+"""De-identifies the files of a folder, without a node. A later run handles only the changes.
+
+A patient is a Patient ID with its issuer. `--json` lists all files that were left out.
+"""
 
 import hashlib
 import os

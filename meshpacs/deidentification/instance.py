@@ -1,4 +1,8 @@
-"""Inspects or de-identifies one instance. This runs in a worker process."""
+"""Inspects or de-identifies one instance. This runs in a worker process.
+
+The copy of an unchecked image loses a Burned In Annotation `NO` that the device has written, except
+in enhanced images and parametric maps, whose IODs require the attribute.
+"""
 
 import hashlib
 

@@ -1,4 +1,7 @@
-"""The pictures in which OCR and people look for text. Needs the extra `pixel`."""
+"""The pictures in which OCR and people look for text. Needs the extra `pixel`.
+
+A series of scanners' slices gives one picture, made of the brightest pixels of all its slices.
+"""
 
 import io
 from collections.abc import Sequence

@@ -1,4 +1,8 @@
-"""The table from Patient ID to pseudonym, which stays with the owner of the originals."""
+"""The table from Patient ID to pseudonym, which stays with the owner of the originals.
+
+A value such as `007` gets a leading apostrophe, so that a spreadsheet does not change it. An edited
+table is kept as `pseudonyms-edited-1.csv` when the table is written again.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -5,6 +5,9 @@ stream: pydicom converts colours and extends signs.
 
 A truncated JPEG stream is an error, although libjpeg would fill it with grey. JPEG has no checksum,
 so other damage from before an image was stored can pass unnoticed.
+
+If a cut stream has an end marker, the node may not notice a cut within the last row of lossless
+JPEG or JPEG-LS, nor missing tiles of JPEG 2000.
 """
 
 import re

@@ -6,6 +6,10 @@ never decoded, because real files have text that their declared character set do
 
 Implicit VR does not state VRs. They are then taken from pydicom's dictionaries, even for private
 elements; an element that is not listed there gets UN.
+
+Big-endian Pixel Data with the VR OW consists of 16-bit words, even if Bits Allocated is 32: the low
+word comes first (PS3.5 8.1.1, 8.2), as DCMTK and GDCM read it. pydicom reverses all four bytes, and
+nothing in a file says which was meant.
 """
 
 import struct

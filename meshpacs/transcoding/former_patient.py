@@ -2,6 +2,10 @@
 
 Receivers get them empty. Emptying needs no knowledge of an element's type: those that must be
 present stay so, and metadata and data sets get the same new elements.
+
+They are empty in queries, too, and a request for their bulk data is refused. An Accession Number
+that belongs to an order of the former patient is replaced by the correction itself, if staff make
+it.
 """
 
 from meshpacs.dataset.attributes import ISSUER_OF_PATIENT_ID, PATIENT_ID, PATIENT_NAME

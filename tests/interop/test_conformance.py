@@ -10,15 +10,25 @@ from pathlib import Path
 import pytest
 import requests
 from pydicom import config, dcmwrite
-from pydicom.datadict import dictionary_VR
+from pydicom.datadict import dictionary_VR, tag_for_keyword
 from pydicom.dataset import Dataset, FileMetaDataset
 from pydicom.encaps import encapsulate
-from pydicom.uid import CTImageStorage, ExplicitVRLittleEndian, ImplicitVRLittleEndian
+from pydicom.uid import (
+    CTImageStorage,
+    ExplicitVRLittleEndian,
+    ImplicitVRLittleEndian,
+    UID_dictionary,
+)
 from pynetdicom import AE, build_context, build_role, evt
 
-from conformance_tables import INSTANCE_PATH, STORAGE_ROOT, SYNTAX_ROOT
+from conformance_tables import INSTANCE_PATH, SYNTAX_ROOT
 from meshpacs.common.addresses import parse_address
-from meshpacs.dataset.uids import PATIENT_ROOT_FIND, STUDY_ROOT_FIND, STUDY_ROOT_GET
+from meshpacs.dataset.uids import (
+    PATIENT_ROOT_FIND,
+    STUDY_ROOT_FIND,
+    STUDY_ROOT_GET,
+    SYNTAX_KEYWORDS,
+)
 from meshpacs.dicom.protocol import statuses
 from meshpacs.node.core.home import Home
 from meshpacs.web.tokens import TokenRole, add_token
@@ -40,9 +50,9 @@ def query_keys(level):
     """The keyword, tag and matching of each key that the statement lists for a level."""
     lines = re.search(rf"<!-- generated: {level} keys -->\n((- .*\n)+)", STATEMENT)[1]
     return [
-        (keyword, tag, matching)
+        (keyword, f"{tag_for_keyword(keyword):08X}", matching)
         for matching, keys in re.findall(r"- \*\*(.*)\*\*: (.*)", lines)
-        for keyword, tag in re.findall(r"(\w+) (\(.*?\))", keys)
+        for keyword in keys.split(", ")
     ]
 
 
@@ -137,7 +147,12 @@ def test_each_service_is_negotiated_with_the_stated_parameters(node):
 
 
 def test_each_storage_class_is_stored_and_found(node):
-    classes = [uid.replace("…", f"{STORAGE_ROOT}.") for _, uid in rows("storage classes")]
+    prefix, *classes = (uid.rstrip("…") for _, uid in rows("storage classes"))
+    classes += [
+        uid
+        for uid, (name, *_) in UID_dictionary.items()
+        if uid.startswith(prefix) and "Storage" in name
+    ]
     instances = [instance("2.25.1", number, uid) for number, uid in enumerate(classes)]
     for first in range(0, len(instances), 128):
         store(node, *instances[first : first + 128])
@@ -146,8 +161,14 @@ def test_each_storage_class_is_stored_and_found(node):
     assert sorted(each.SOPClassUID for each in found) == sorted(classes)
 
 
+def transfer_syntaxes():
+    """The rows of the statement, and one for each transfer syntax that is only stored."""
+    stated = {row[0]: row for row in rows("transfer syntaxes")}
+    return [stated.get(name, [name, uid, "no"]) for name, uid in SYNTAX_KEYWORDS.items()]
+
+
 @pytest.mark.parametrize(
-    ("name", "syntax", "converted"), sampled_rows(rows("transfer syntaxes"), every=4)
+    ("name", "syntax", "converted"), sampled_rows(transfer_syntaxes(), every=4)
 )
 def test_each_transfer_syntax_is_stored_and_returned(node, web, name, syntax, converted):
     syntax = syntax.replace("…", f"{SYNTAX_ROOT}.")
@@ -221,7 +242,7 @@ def test_each_query_key_is_matched_and_returned_by_c_find_and_qido(node, web):
             path = {"SERIES": "/series", "IMAGE": "/instances"}.get(level, "/studies")
             query = {"PatientID": own["PatientID"], "includefield": keyword}
             (match,) = web("GET", path, params=query).json()
-            assert match[re.sub(r"\W", "", tag)]["Value"], keyword
+            assert match[tag]["Value"], keyword
 
 
 NAMES = {

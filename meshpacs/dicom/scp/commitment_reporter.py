@@ -3,6 +3,9 @@
 Each transaction has a task until its requestor has acknowledged the report. The report is sent on
 the association of the request if that is still open; else on a new one to the AE that has the
 requestor's title in the AE registry, repeatedly for up to a day.
+
+The pauses grow from a minute to an hour, and end at once if the AE list changes or the request is
+repeated.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -10,6 +10,11 @@ can still be changed, cancelled or given to another patient.
 Another clinic's study takes no attachment if its patient is restricted, or its Patient ID has no
 issuer. If that clinic undoes a correction before it has fetched the attachment, the attachment
 keeps the corrected patient.
+
+Like reports and measurements, an attachment has an Issuer of Patient ID, unless the node has
+received its study's images without one. A PDF file is stored unchanged.
+
+A file can have up to 64 MiB, and a photo up to 64 million pixels.
 """
 
 from collections.abc import Container, Iterable, Sequence

@@ -2,6 +2,11 @@
 
 The name of an entry's file follows from the sender and its order numbers. So a message that is
 repeated after a crash writes the same entry again. Callers apply a sender's orders one at a time.
+
+An order that arrives after its patient was merged into another keeps the Patient ID that it names.
+
+An entry lists the priors under both the sender's and the clinic's issuer, if their Patient ID, name
+and birth date are equal.
 """
 
 import trio

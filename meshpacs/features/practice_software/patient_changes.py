@@ -2,6 +2,10 @@
 
 Worklist entries follow at once. Studies never do: a wrong merge would show two people as one. Staff
 get a proposal; see `proposals.py`.
+
+The node remembers a patient change for 90 days, or for 3 days if the clinic has never seen the
+patient, and for longer while its proposal waits. During that time, a study that arrives with the
+former data gets a proposal too, and a refused order gets the new data when it is tried again.
 """
 
 from math import inf

@@ -5,6 +5,17 @@ studies, again whenever either changes, so the order of message and images makes
 
 A change that staff have dismissed or undone, or whose study they have corrected since, is not
 proposed again. Only a further change in the practice software is.
+
+If staff dismiss the proposal of a new Patient ID, a worklist entry with that ID gets a new Study
+Instance UID.
+
+After a confirmed change, the page and `find` find the patient by the former ID. After a merge, so
+do C-FIND, QIDO-RS, C-GET, C-MOVE, `export` and links to the viewer.
+
+A later study with a reused temporary ID is not taken for the surviving patient's: its results go to
+that ID, and it follows the next merge. If the ID was merged into two patients, only the page and
+`find` find them by it. A merge from before a rotation of the node's key is undone by undoing each
+study's correction, and unlinking the ID.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,4 +1,8 @@
-"""The refused messages and proposals that wait for staff, as the page and commands use them."""
+"""The refused messages and proposals that wait for staff, as the page and commands use them.
+
+In `health`, a refused message is a notice for three days, and then a problem. If there is no room
+to keep a refused report, its acknowledgement says so.
+"""
 
 from collections.abc import Sequence
 

@@ -5,6 +5,10 @@ through a link, through `priors.matching`, or as the holder of a study that is a
 these, the answer is the same as while that clinic runs, and an error would be a false alarm.
 
 A missed prior costs more than a needless error, so any doubt counts as "could add".
+
+If a patient has several Patient IDs here that were not merged, an AE gets all her studies under the
+one that was last used. A C-FIND by another of them still lists that ID's studies, with their stored
+values. An exact match of `priors.matching` counts as confirmed at the start of the day (UTC).
 """
 
 from collections.abc import Sequence

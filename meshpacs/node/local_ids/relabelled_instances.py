@@ -1,6 +1,12 @@
 """`RelabelledInstances`: recognises what a workstation stores into a prior under its local ID.
 
 Stored as it is, such an instance would be a conflict or a second patient in another clinic's study.
+
+A capture or derived image gets the prior's patient as long as the prior counts as the local
+patient's, and keeps it if it comes again under another Patient ID. Newly acquired images, and those
+of a migration, are stored as they are. A returned instance is acknowledged without waiting for
+another clinic, and is not stored if the owner is known to have erased or restricted the study.
+While its owner is unknown, its issuer is the item's Source of Previous Values.
 """
 
 from functools import partial

@@ -4,6 +4,9 @@ A note counts for instances that this clinic owns, if its AE has sent them or ma
 user accepts it. It stays in force, so an instance that arrives later or again is hidden, too. The
 file `rejections.json` has the notes and what was decided about them. After a handover, the
 predecessor's signed erasures say what it has rejected.
+
+Until such an instance is hidden, searches list it, and retrievals of its study wait. The sender of
+a copy from another clinic is unknown, so a note about it counts as one from another AE.
 """
 
 from collections.abc import Callable, Collection

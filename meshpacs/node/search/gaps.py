@@ -8,6 +8,11 @@ Some workstations show each failure as a modal alert, so a request fails only wh
 clinic is likely to add to it. One that is `only_late` is most likely closed for a holiday. It may
 also be running and cut off, so its search is still not `covered`, and keeps its comment. For a
 request by this clinic's own Patient ID, see `local_ids/local_histories.py`.
+
+That needs an ID without a link, `priors.matching` off, and all of the patient's studies in this
+archive. A query also succeeds if a clinic only answers late, or is a separate practice that would
+not have answered, as no patient is named. One with matches does because some viewers drop them
+after a failure, and one by UID or accession number because routers repeat it.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -1,4 +1,8 @@
-"""The table of all DICOMweb requests (docs/conformance.md), and the application for them."""
+"""The table of all DICOMweb requests (docs/conformance.md), and the application for them.
+
+The server still answers a client that has closed its sending side. After an early answer, such as
+401, it skips the rest of the request's body for up to 5 seconds.
+"""
 
 from collections.abc import Iterable, Iterator
 from functools import partial

@@ -2,6 +2,10 @@
 
 Removing a file acknowledges it, so that comes after its effect is durable. The folder is polled,
 as shares report no changes reliably. Results, and files for other devices, are left alone.
+
+A file whose field 8100 is missing or too small is read when it has not changed for 2 s. One that is
+shorter than stated waits 10 s, and then needs whole lines, both names and the birth date. A
+numbered file that does not begin like GDT is left alone.
 """
 
 from contextlib import suppress

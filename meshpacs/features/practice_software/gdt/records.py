@@ -3,6 +3,10 @@
 A line has three digits of length, four of field number, the content, and CR LF. A record begins
 with field 8000, and field 8100 has its length. Many programs miscount both lengths, so lines are
 split at their ends, and the lengths only help to recognize a half-written file.
+
+Code page 437, Windows-1252 and UTF-8 are recognized by their letters. If field 9206 is `1`, names
+follow DIN 66003. A request in UTF-8 is answered in Windows-1252, and a character that the set lacks
+is spelt out or becomes `?`. A birth date with the day or month `00` is left empty.
 """
 
 import codecs

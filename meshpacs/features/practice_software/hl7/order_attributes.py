@@ -2,6 +2,10 @@
 
 An empty field gives no attribute, so that a change keeps the former value. `""` gives an empty one.
 A text that is too long for its attribute goes into a comment, too.
+
+Alerts and allergies of over 64 characters become several values. A code without a coding system
+gets `L` (local). DICOM cannot escape `^`, `=`, a backslash or a line end in a name, so they become
+spaces.
 """
 
 import re

@@ -1,6 +1,12 @@
 """Applies ORU and MDM messages: stores, replaces and withdraws the reports of studies.
 
 A withdrawn report is erased like a rejected image, so that no viewer at any clinic shows it.
+
+A correction that names no stored report replaces the study's only one, unless the study was made
+for several orders, or the two differ in both placer number and service. For 90 days, a withdrawal
+also covers an earlier version that arrives late or waits for its images. Times of versions are
+compared at the lesser precision. If they are equal, the status decides (preliminary, final,
+corrected), then MSH-7, then the order of arrival.
 """
 
 from collections.abc import Collection

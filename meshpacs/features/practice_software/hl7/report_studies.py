@@ -1,4 +1,7 @@
-"""Looks up the studies that a received report may mean, and refuses it unless one is certain."""
+"""Looks up the studies that a received report may mean, and refuses it unless one is certain.
+
+An imported study is not found by its accession number if it is over 30 days older than the order.
+"""
 
 from collections.abc import Collection, Sequence
 

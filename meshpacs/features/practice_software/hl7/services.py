@@ -2,6 +2,11 @@
 
 The department in OBR-24 is weighed against the signs in the rest of the message. A lost imaging
 order is worse than a superfluous entry, so a message with conflicting signs is left to staff.
+
+Not for imaging are: a result with only numbers, and neither OBR-18 nor OBR-24; a document whose
+TXA-2 is a type of table 0270 other than `DI`; and an appointment without a modality for a common
+other service. Unless `hl7.modality` is set, that includes a consultation, check-up, follow-up or
+therapy. If its device or room (AIG-3, AIL-3) names imaging, it waits for staff.
 """
 
 import re

@@ -1,4 +1,9 @@
-"""Looks up what the node knows about a message's departments and order numbers."""
+"""Looks up what the node knows about a message's departments and order numbers.
+
+A message that is not for imaging is only counted, as is the later cancellation of its order. But a
+result or document is applied if it names a study or an order of its patient. So is a message about
+a stored order or appointment, except for a further service that only shares its number.
+"""
 
 from meshpacs.common.structs import replace
 from meshpacs.features.practice_software.hl7 import fields

@@ -1,4 +1,13 @@
-"""Says what becomes of the results in a receiver's charts, and which ones only staff may send."""
+"""Says what becomes of the results in a receiver's charts, and which ones only staff may send.
+
+A result waits if the study's patient has no order, and it came in a file, over a week late or with
+an issuer that no order has; if it has no order, and came only from shared AEs, has a second owner,
+or has only captures or documents and no report signed here; if MPPS says that it was made from the
+wrong entry, whose report then waits for the new study; and after a correction to another person or
+a withdrawal. Without an order, it cannot be sent at all while another person here has its Patient
+ID, or after a correction to another clinic's ID. One that waits because of another given name
+leaves by itself once staff have confirmed or corrected that.
+"""
 
 from collections.abc import Collection, Iterable
 from enum import Enum, auto

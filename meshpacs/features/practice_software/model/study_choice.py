@@ -5,6 +5,12 @@ and accession numbers of its `Clues`, and `choose_study` decides among them.
 
 A report waits for staff if its patient is doubtful, unless it has the study's Patient ID and the
 same placeholder name.
+
+Orders that share their numbers have their studies told apart by the side in the description. A
+study's description contradicts a report's side only if just the accession number leads to it. A
+document of the last 90 days in TXA-12 or TXA-13 decides among several studies, or if the report has
+no UID or number. Later versions follow staff's choice for 90 days, if they have the same document
+number, or the same order numbers and fit no other study.
 """
 
 from collections.abc import Collection, Mapping

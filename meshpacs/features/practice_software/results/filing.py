@@ -1,6 +1,9 @@
 """`Filing`: keeps the receivers' charts in line with the decisions about their studies.
 
 It gathers the facts for the rules in `model/charts.py`, and carries out their verdicts.
+
+If an erasure is stopped, the chart keeps the result. A later withdrawal then has the accession
+number, but not the numbers of the erased order.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Sequence

@@ -2,6 +2,12 @@
 
 A result counts as sent after its receiver has it. So after a crash in between, it is delivered
 again, with the same id. Each channel has a worker, and a study's results keep their order.
+
+A result that the receiver has refused holds up no other result. It degrades `health` after three
+days, or at once if the results of three studies in a row are refused.
+
+After a restore, the results that were unsent at the backup wait until all clinics have answered, or
+staff send them.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence

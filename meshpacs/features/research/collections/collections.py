@@ -1,4 +1,8 @@
-"""`Collections`: creates and ends collections, and keeps each up to date in the background."""
+"""`Collections`: creates and ends collections, and keeps each up to date in the background.
+
+Releases are signed, and are transferred within the `copies.limits` of both nodes. The audit log
+records counts, requests, decisions and each transfer.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -2,6 +2,9 @@
 
 An answer and its cost are one row, so neither is stored without the other. No row has a word of the
 query, which may be a name.
+
+A repeated query costs nothing. The stated margin, the number of counts left, and the refusal of an
+asker or query do not depend on the archive's contents.
 """
 
 import hashlib

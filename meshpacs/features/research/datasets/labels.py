@@ -1,6 +1,11 @@
 """The form of labels, and tables of them as spreadsheets save them.
 
 A study keeps its labels if its clinic replaces it with a new version.
+
+A table may have 67 million cells, and its labels 64 MiB as JSON: enough for 40,000 rows of an
+exported `series.csv` with 50 keys.
+
+A row that begins with `#` is a comment only if it contains no series. The command lists such lines.
 """
 
 import re

@@ -2,6 +2,9 @@
 
 That way no match is left out or repeated when a study arrives between two pages.
 After any decision about a patient, the next page is searched anew, and begins at a `Bookmark`.
+
+A request without `offset` searches again. If the client then continues its earlier paging, a match
+may be repeated, but none is skipped.
 """
 
 import zlib

@@ -1,4 +1,11 @@
-"""WADO-RS: the metadata of a study, as DICOM JSON, without any image (PS3.18 10.4)."""
+"""WADO-RS: the metadata of a study, as DICOM JSON, without any image (PS3.18 10.4).
+
+Besides Pixel Data, a `BulkDataURI` replaces a binary value of over 4 KiB, a lookup table or
+waveform of over 256 KiB in a sequence, text or numbers of over 1 MiB, and smaller values in an
+instance with very much metadata. A sequence that is malformed or does not fit has one with the VR
+UN. Compressed pixels in a sequence come as stored. An instance with about 100,000 elements outside
+of sequences, or in a series with over 1 GiB of metadata, is left out.
+"""
 
 from collections.abc import Iterator, Mapping
 from itertools import islice

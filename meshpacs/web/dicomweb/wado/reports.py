@@ -1,6 +1,10 @@
 """Writes a structured report (PS3.3 C.17.3) as HTML or plain text, from its DICOM JSON.
 
 A doctor's report begins with its warnings, and ends with its later addenda and versions.
+
+The `Warning` header repeats the warnings. In a study with two patients, or if the clinic may read
+only its own part, a warning mentions the later texts instead. A replaced report has the title *No
+longer valid*. A PDF document is sent unchanged.
 """
 
 import re

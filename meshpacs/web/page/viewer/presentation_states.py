@@ -2,6 +2,10 @@
 
 Other programs then show the annotations on the images. A presentation state overrides the images'
 own display attributes, so these are copied into it.
+
+Saved measurements become a new series, with the user's window and name, and keep the rotation,
+flip, inversion and shutter of an older presentation state. A study can have 200 such series, and
+the rules for attachments apply to them.
 """
 
 import math
