@@ -76,7 +76,7 @@ class Node:
 
         `keys` are DICOM keywords: `find(PatientName="Meier*", StudyDate="20240101-")`. An empty
         string only requests the attribute. `text` is a query for all attributes and reports, and
-        `limit` the highest number of matches.
+        `limit` the highest number of matches; beyond it, counts and holders are incomplete too.
 
         Each Patient ID means this clinic's patient, if it has one with that ID. Warns if different
         people in the result still share an ID of the search. Clinics beyond `ttl` are `unheard`,
@@ -128,7 +128,8 @@ class Node:
         those that workstations get, so a corrected study has nothing of a former patient.
 
         The generator keeps one instance in memory, and has a connection to the node until it ends
-        or is closed. The study stays in the node's cache.
+        or is closed. The study stays in the node's cache. A `progress(steps, total=n)` of your own
+        must return an iterable over `steps`.
 
         Raises:
             Unavailable: no clinic shows the study, or some of its instances cannot be fetched.
@@ -183,7 +184,9 @@ class Node:
     def priors(self, study: str | Dataset) -> Results[Prior]:
         """List the other studies of a study's patient, newest first. Warns if some can be missing.
 
-        Only those whose `relation` is `same` are certainly of this patient.
+        Only those whose `relation` is `same` are certainly of this patient. Priors that staff have
+        rejected are left out. Each has the patient, and the study's UID, date, time, description
+        and modalities.
 
         Raises:
             Unavailable: no clinic shows the study.
@@ -219,7 +222,11 @@ class Node:
         ]
 
     def health(self) -> list[Health]:
-        """List the health of all clinics, this one first."""
+        """List the health of all clinics, this one first.
+
+        A level is `unknown` if the clinic is off, or does not share its health with this one. A
+        clinic's problems include those that it sees in the mesh, such as an absent clinic.
+        """
         view = self._client.get("/v1/health/all")
         own, *others = view["clinics"]
         names = {clinic["name"] for clinic in others}

@@ -121,22 +121,22 @@ def collect(
         ("conflicts", "Instances that wait for a decision", archive.conflicts),
         ("uptime_seconds", "Time since the start", status.uptime_us / 1e6),
         ("neighbours", "Members with a control link", status.neighbours),
-        ("studies_only_here", "Own studies without a copy elsewhere", copies.only_here),
-        ("studies_owed_copies", "Own studies with too few copies", copies.owed),
+        ("studies_only_here", "Own unrestricted studies without another copy", copies.only_here),
+        ("studies_owed_copies", "Own unrestricted studies with too few copies", copies.owed),
         ("studies_popular", "Own studies whose demand gives them further copies", copies.popular),
         ("cache_studies", "Fetched studies without a lease", cache.studies),
-        ("cache_bytes", "Their size", cache.bytes),
+        ("cache_bytes", "Size of the cache", cache.bytes),
         ("cache_limit_bytes", "copies.cache_gib", inf if most_bytes is None else most_bytes),
     ):
         yield Gauge(f"meshpacs_{name}", what, value)
-    yield Counter("meshpacs_cache_dropped", "Studies dropped from it", cache.dropped)
+    yield Counter("meshpacs_cache_dropped", "Studies dropped from the cache", cache.dropped)
     yield from _popular(popular)
     info = Gauge("meshpacs_info", "This node", labels=("name", "version"))
     info.add_metric((status.name, status.version), 1)
     yield info
     troubles = Gauge(
         "meshpacs_trouble",
-        "A problem that needs attention, and its remedy",
+        "The level of each problem, labelled with its text and remedy",
         # `what` has numbers that change. An alert needs a label that stays until the problem ends.
         labels=("trouble", "what", "mend"),
     )
@@ -146,7 +146,7 @@ def collect(
     yield troubles
     yield from _members(peers)
     traffic = Counter(
-        "meshpacs_traffic_bytes", "Sent and received", labels=("purpose", "direction")
+        "meshpacs_traffic_bytes", "Traffic with other nodes", labels=("purpose", "direction")
     )
     sums: dict[tuple[str, str], int] = {}
     for counter in counters:
@@ -159,7 +159,11 @@ def collect(
 
 
 def _searches(counts: Mapping[str, int]) -> Counter:
-    searches = Counter("meshpacs_searches", "By what absent members hid", labels=("answer",))
+    searches = Counter(
+        "meshpacs_searches",
+        "Searches: complete, covered by copies, or with a gap",
+        labels=("answer",),
+    )
     for answer, count in counts.items():
         searches.add_metric((answer,), count)
     return searches
@@ -168,7 +172,11 @@ def _searches(counts: Mapping[str, int]) -> Counter:
 def _forwarding(rules: Iterable[RuleView]) -> Iterator[Gauge]:
     prefix = "meshpacs_forwarding"
     studies = Gauge(f"{prefix}_studies", "Studies of each rule", labels=("rule", "state"))
-    since = Gauge(f"{prefix}_waiting_since_seconds", "Unix time; 0 if none waits", labels=("rule",))
+    since = Gauge(
+        f"{prefix}_waiting_since_seconds",
+        "Unix time since which the oldest study has waited; 0 if none",
+        labels=("rule",),
+    )
     for rule in rules:
         for state in (*UNSENT, State.SENT):
             studies.add_metric((rule.name, state), getattr(rule, state))
@@ -181,10 +189,16 @@ def _members(peers: Iterable[PeerView]) -> Iterator[Gauge]:
     name = ("name",)
     up = Gauge(f"{prefix}_up", "Whether it answers", labels=name)
     verdict = Gauge(f"{prefix}_verdict", "1 for its present verdict", labels=(*name, "verdict"))
-    since = Gauge(f"{prefix}_verdict_since_seconds", "Unix time; 0 if unknown", labels=name)
-    round_trip = Gauge(f"{prefix}_round_trip_seconds", "Only of neighbours", labels=name)
+    since = Gauge(
+        f"{prefix}_verdict_since_seconds", "Unix time of its verdict; 0 if unknown", labels=name
+    )
+    round_trip = Gauge(f"{prefix}_round_trip_seconds", "Round trip to a neighbour", labels=name)
     offset = Gauge(f"{prefix}_clock_offset_seconds", "Its clock minus this node's", labels=name)
-    failed = Counter(f"{prefix}_failed_transfers", "Stalled or broken off", labels=name)
+    failed = Counter(
+        f"{prefix}_failed_transfers",
+        "Fetches and copies from it that stalled or broke off",
+        labels=name,
+    )
     for peer in peers:
         down = peer.state in (PeerState.UNREACHABLE, PeerState.SUSPENDED)
         up.add_metric((peer.name,), int(not down))
@@ -247,9 +261,17 @@ def _popular(studies: Sequence[PopularStudyView]) -> Iterator[Gauge]:
     """
     prefix = "meshpacs_popular_study"
     rank = ("rank",)
-    demand = Gauge(f"{prefix}_demand", "Clinics that use it, by age", labels=rank)
-    copies = Gauge(f"{prefix}_copies", "The owner's and leased ones", labels=rank)
-    wanted = Gauge(f"{prefix}_wanted_copies", "And why it has its copies", labels=(*rank, "reason"))
+    demand = Gauge(
+        f"{prefix}_demand",
+        "Clinics that use the own study of this rank, weighted by age",
+        labels=rank,
+    )
+    copies = Gauge(f"{prefix}_copies", "Its copies at the owner and with a lease", labels=rank)
+    wanted = Gauge(
+        f"{prefix}_wanted_copies",
+        "The copies that it should have, and why",
+        labels=(*rank, "reason"),
+    )
     for at, study in enumerate(studies, 1):
         demand.add_metric((str(at),), study.demand)
         copies.add_metric((str(at),), study.copies)

@@ -3,6 +3,11 @@
 `*.wl` files are DICOM data sets, `*.json` files have one entry or a list. Users and practice
 systems write them, so values are fitted to their VRs (`worklist_values.py`), and identifiers that
 the standard requires are made up if they are missing. A wrong entry does not affect the others.
+
+A missing StudyInstanceUID, RequestedProcedureID or ScheduledProcedureStepID gets a stable value
+from PatientID and AccessionNumber, or from the file name. A value that can mean only one thing,
+such as `71,5`, is repaired, and other invalid numbers and codes are left out. Names and identifiers
+never change.
 """
 
 import json

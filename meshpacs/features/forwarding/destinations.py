@@ -5,6 +5,8 @@ other instances are to be tried again after a pause.
 
 An AE that is out of resources (A7xx, 0213) is retried without end. A duplicate (0111) counts as
 sent, unless the AE is another clinic's.
+
+A webhook's redirects are not followed, and its `Retry-After` and the status 410 are ignored.
 """
 
 import hmac

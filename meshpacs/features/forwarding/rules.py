@@ -1,4 +1,9 @@
-"""`Rule`: which series go where, and the checks of what an administrator has typed."""
+"""`Rule`: which series go where, and the checks of what an administrator has typed.
+
+The key `SOPClassUID` selects single instances, such as CT images without their dose screens. There
+are no plug-ins, expressions or schedules. A rule stands for Orthanc's `OnStableStudy` with
+`SendToModality`, `--quiet` for its `StableAge`, and `--from` for a test of `RemoteAet`.
+"""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence

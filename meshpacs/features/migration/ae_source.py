@@ -1,4 +1,8 @@
-"""`AeSource`: a listed AE as the source of a migration, by C-FIND and C-MOVE or C-GET."""
+"""`AeSource`: a listed AE as the source of a migration, by C-FIND and C-MOVE or C-GET.
+
+C-GET needs no entry for this node's address at the source, but the source may decompress images for
+it.
+"""
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -1,4 +1,8 @@
-"""`Settings`: the source of a migration, and when and how fast it is read."""
+"""`Settings`: the source of a migration, and when and how fast it is read.
+
+A repeated command keeps the earlier settings. A source that allows few associations needs
+`--parallel 1`.
+"""
 
 import time
 from functools import lru_cache

@@ -41,10 +41,15 @@ class Finding(StrEnum):
     MISSING = "missing_here"
     DAMAGED = "damaged_here"
     ONLY_HERE = "only_here"
+    """The source does not list this instance of one of its studies."""
     ERASED = "erased_here"
+    """Erased or rejected here."""
     DELETED = "deleted_here"
+    """Removed by `meshpacs delete`. `meshpacs dicom get` brings the study back."""
     UNCERTAIN = "not_compared"
+    """The source refuses to list the study, or cuts the list off without counting."""
     MOVED = "moved_here"
+    """Moved to another study by `meshpacs correct`."""
     OTHER_PATIENT = "other_patient"
     CORRECTED = "corrected_here"
     """The patient differs, because a user has corrected the study here, or undone a correction."""
@@ -63,8 +68,12 @@ class Remark(StrEnum):
 
     CORRECTED = "patient_corrected"
     NOT_CORRECTED = "patient_not_corrected"
+    """The correction would join two people, lift a restriction or change a shared study's Patient
+    ID, or the node has too many corrections."""
     KEPT = "patient_kept"
+    """A user's correction stays."""
     UNCLEAR = "patient_reported"
+    """The listed value is empty, truncated or undecodable, so the files' value stays."""
     PARTLY_LEFT_OUT = "instances_left_out"
 
 

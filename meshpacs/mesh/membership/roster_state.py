@@ -3,6 +3,9 @@
 The result depends only on the set of stored items, not on their order, so nodes that have the same
 items agree. Where founders contradict each other or themselves, removal wins over addition, and the
 lesser role over the greater.
+
+Among the invites that were redeemed for a node, the greatest role counts, since anybody can redeem
+one in another node's name.
 """
 
 from collections.abc import Collection, Mapping

@@ -1,4 +1,8 @@
-"""`RecentCallers`: the AEs or HL7 senders that have called, and how each was answered."""
+"""`RecentCallers`: the AEs or HL7 senders that have called, and how each was answered.
+
+`health` names a listed AE that fails three times in a row. If two devices use one AE title and only
+one is listed, it may not report the other, which only the list of callers shows.
+"""
 
 from functools import partial
 from pathlib import Path

@@ -13,6 +13,10 @@ An addition gets its study's Issuer of Patient ID. If the study is restricted or
 addition is hidden at once, and storage commitment for it fails. A result that arrives before its
 study is this clinic's, with its issuer, while the node asks the others for the images for three
 days.
+
+An instance that a workstation sends back stays the other clinic's. A workstation's result is
+refused if it has the ID of a patient here who is not the study's patient. Imports, uploads,
+migrations, attachments and the viewer's annotations are never additions.
 """
 
 from enum import Enum, auto

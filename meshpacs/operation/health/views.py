@@ -66,7 +66,11 @@ class HealthView(Frozen):
 
 
 class PeerState(StrEnum):
-    """Connection between this node and another member."""
+    """Connection between this node and another member.
+
+    `meshpacs peers` adds the way of the newest link, or when an absent member is expected back, in
+    this host's local time.
+    """
 
     LINKED = "linked"
     """There is a control link: the member is a neighbour."""

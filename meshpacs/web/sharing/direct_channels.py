@@ -3,6 +3,9 @@
 The optional package `wrtc`, Chrome's own implementation, finds a network path and encrypts. It
 needs asyncio, so each channel has a thread with an event loop. trio and asyncio in one thread, as
 `trio-asyncio` offers, would delay the whole node.
+
+The meeting place cannot replace a channel's certificates: they are named in the offer and the
+answer, which are encrypted between browser and clinic.
 """
 
 import asyncio
