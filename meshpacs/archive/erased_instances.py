@@ -23,6 +23,7 @@ import msgspec
 from meshpacs.archive.context import Storage
 from meshpacs.archive.deletion import forget_absent_instances, recount_study, remove_unused_contents
 from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName
+from meshpacs.archive.hidden_versions import ImageVersions, image_versions, restore_versions
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.instance_header import header_of, unpack
 from meshpacs.archive.index.patient_and_study_rows import (
@@ -32,6 +33,7 @@ from meshpacs.archive.index.patient_and_study_rows import (
 from meshpacs.archive.index.reader import is_uploaded
 from meshpacs.archive.index.reading_rows import ReadingRows, reading_rows, restore_reading
 from meshpacs.archive.index.returned_instances import (
+    RESTORED,
     Returned,
     note_erased_names,
     recover_returned,
@@ -65,6 +67,9 @@ MANIFESTS = "manifests"
 
 READING = "reading"
 """The file with a hidden study's `ReadingRows`, which the index drops with the study."""
+
+VERSIONS = "versions"
+"""The file with the `ImageVersions` of a study's hidden images, by SOP Instance UID."""
 
 
 class _Row(Frozen):
@@ -102,8 +107,11 @@ class ErasedInstances:
         return len(self._instances(name))
 
     def _instances(self, name: str) -> list[Path]:
-        paths = _listed(self.folder / name)
-        return [path for path in paths if MANIFESTS not in path.name and READING not in path.name]
+        return [
+            path
+            for path in _listed(self.folder / name)
+            if not any(record in path.name for record in (MANIFESTS, READING, VERSIONS))
+        ]
 
     def files(self, name: str) -> dict[Digest, Path]:
         """The files hidden in the subfolder `name`, by the roots of their contents."""
@@ -249,14 +257,17 @@ class ErasedInstances:
             query = "SELECT sop_uid, root FROM losses WHERE study_uid = ?"
             lost = [row for row in con.execute(query, (study_uid,)) if is_erased(*row)]
             reading = reading_rows(con, study_uid)
+            versions = image_versions(con, {row.sop_uid for row in rows})
         if not rows and not lost:
             return 0
+        versions |= self._versions(name)  # an earlier call may have hidden a part of them
         with self._filling(name, study_uid) as folder:
             for row in rows:
                 prefix = OWN if row.own else FETCHED
                 self._keep(row.name, folder / f"{prefix}{row.name.file}")
             with suppress(OSError):  # as for the manifests
                 disk.write_durably(folder / READING, msgspec.msgpack.encode(reading))
+                disk.write_durably(folder / VERSIONS, msgspec.msgpack.encode(versions))
 
         def remove(tx: IndexTransaction) -> None:
             syntaxes = ((row.sop_uid, row.identity.transfer_syntax) for row in rows)
@@ -365,14 +376,18 @@ class ErasedInstances:
         Raises:
             MeshError: the disk is full or failing. What is left stays hidden.
         """
-        restored = 0
         reading = self._dropped_reading(name)
         paths = dict.fromkeys(self._instances(name), True)
         if roots is not None:
             paths = {path: roots[root] for root, path in self.files(name).items() if root in roots}
-        for path, may_be_own in paths.items():
-            own = may_be_own and path.name.startswith(OWN)
-            writer = InstanceWriter(self._storage, own=own, came_from="restored")
+        paths = {path: may_own and path.name.startswith(OWN) for path, may_own in paths.items()}
+        done = self._restore_versions(name, paths)
+        restored = len(done)
+        with disk.disk_faults(self.folder / name):  # without a record, the older file is active
+            others = sorted(paths.keys() - done, key=lambda path: (path.stat().st_mtime_ns, path))
+        for path in others:
+            own = paths[path]
+            writer = InstanceWriter(self._storage, own=own, came_from=RESTORED)
             try:
                 with writer, self.open(path) as file:
                     while piece := file.read(COPY_BYTES):
@@ -390,6 +405,30 @@ class ErasedInstances:
             if not self.count(name):
                 self.delete(name)
         return restored
+
+    def _restore_versions(self, name: str, paths: Mapping[Path, bool]) -> set[Path]:
+        """Restore those files that are one of several versions of an image, and return them."""
+        files = {root: path for root, path in self.files(name).items() if path in paths}
+        own = {root: paths[path] for root, path in files.items()}
+        done = set()
+        for versions in self._versions(name).values():
+            for blob in restore_versions(
+                self._storage, versions, own, lambda blob: self.open(files[blob.root])
+            ):
+                with disk.disk_faults(self.folder / name):
+                    disk.remove_file(files[blob.root])
+                done.add(files[blob.root])
+        return done
+
+    def _versions(self, name: str) -> dict[str, ImageVersions]:
+        """The recorded versions of the images of which one is still hidden."""
+        try:
+            encoded = (self.folder / name / VERSIONS).read_bytes()
+            recorded = msgspec.msgpack.decode(encoded, type=dict[str, ImageVersions])
+        except (OSError, msgspec.DecodeError):
+            return {}
+        hidden = self.files(name).keys()
+        return {uid: versions for uid, versions in recorded.items() if hidden & versions.roots}
 
     def _dropped_reading(self, name: str) -> ReadingRows | None:
         """The rows that a hidden study had, unless the study is here and has its own."""

@@ -23,8 +23,7 @@ def reading_rows(con: sqlite3.Connection, study_uid: str) -> ReadingRows:
 
 
 def restore_reading(tx: IndexTransaction, rows: ReadingRows) -> None:
-    """Call this after the instances are back: an image that follows its report seems late."""
-    tx.con.execute("DELETE FROM reopenings WHERE study_uid = ?", (rows.study_uid,))
+    """Call this after the instances are back."""
     for uid, images, imported_day, is_due, mark in rows.needs:
         is_needed = None if mark is None else bool(mark)
         save_need(tx.con, ReportNeed(uid, images, imported_day, bool(is_due), is_needed))

@@ -27,7 +27,10 @@ HAS_RETURNED = f"(:study_uid IN erased OR {WAS_DELETED})"
 
 HAS_ERASED_NAMES = "EXISTS (SELECT 1 FROM erased_names)"
 
-_NOT_SENT = frozenset({"", "restored", "moved"})
+RESTORED = "restored"
+"""The sender of an instance that was hidden, here or at a holder, and comes back."""
+
+_NOT_SENT = frozenset({"", RESTORED, "moved"})
 """The values of `came_from` with which the node itself stores instances again."""
 
 

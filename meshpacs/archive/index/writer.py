@@ -21,7 +21,12 @@ from meshpacs.archive.index.instance_header import Header, pack
 from meshpacs.archive.index.patient_and_study_rows import add_to_series
 from meshpacs.archive.index.program_results import mark_received
 from meshpacs.archive.index.report_needs import end_mark_for, need_after_import, save_imported
-from meshpacs.archive.index.returned_instances import HAS_ERASED_NAMES, HAS_RETURNED, note_returned
+from meshpacs.archive.index.returned_instances import (
+    HAS_ERASED_NAMES,
+    HAS_RETURNED,
+    RESTORED,
+    note_returned,
+)
 from meshpacs.archive.index.stored_corrections import corrected_header
 from meshpacs.common.clock import wall_us
 from meshpacs.common.disk import remove_file, replace_file
@@ -227,6 +232,8 @@ def add_row(
         _insert_lost(tx, shown, content, own=own)
         return StoreOutcome.STORED
     _insert(tx, shown, content, own=own)
+    if came_from == RESTORED:  # it is no news; the counts of reports and marks show if it is unread
+        return StoreOutcome.STORED
     if has_need:
         end_mark_for(tx.con, header)
     if has_documents and header.modality in REPORT_MODALITIES:

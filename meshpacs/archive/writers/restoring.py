@@ -13,7 +13,7 @@ from meshpacs.archive.context import Storage
 from meshpacs.archive.files.blob_store import COPY_BYTES, BlobName, RemoteBlob
 from meshpacs.archive.index.database import IndexTransaction
 from meshpacs.archive.index.reader import find_content, image_of
-from meshpacs.archive.index.returned_instances import recover_returned
+from meshpacs.archive.index.returned_instances import RESTORED, recover_returned
 from meshpacs.archive.index.writer import StoreOutcome, add_content, add_row
 from meshpacs.archive.unreadable import ContentKey
 from meshpacs.archive.versions.reindexing import reindex_study
@@ -176,7 +176,11 @@ def _add(
             f"UPDATE {table} SET arrived_us = ? WHERE sop_uid = ? AND content = ?",  # noqa: S608
             (saved.arrived_us, header.sop_uid, content),
         )
-        if outcome is StoreOutcome.STORED and saved.active and saved.came_from:
+        if (
+            outcome is StoreOutcome.STORED
+            and saved.active
+            and saved.came_from not in ("", RESTORED)
+        ):
             recover_returned(tx.con, {header.sop_uid: saved.came_from})
         if saved.settled and outcome is StoreOutcome.CONFLICT:
             tx.con.execute(
