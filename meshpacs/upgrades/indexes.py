@@ -53,8 +53,10 @@ BEFORE_0_10_0 = (
     "DROP TRIGGER IF EXISTS need_renewed",
 )
 
-DROP_CHANGED_TRIGGER = "DROP TRIGGER IF EXISTS need_removed;"
-"""That of 0.10.0 also removes the row of a study that is deleted to make room."""
+DROP_CHANGED_TRIGGERS = (
+    "DROP TRIGGER IF EXISTS need_removed; DROP TRIGGER IF EXISTS reopening_removed;"
+)
+"""Those of 0.10.0 also remove the rows of a study that is deleted to make room."""
 
 FORMAT_OF_0_10_0 = 4
 
@@ -79,7 +81,7 @@ def complete_index(path: Path) -> None:
         return
     # That of 0.10.0 fails the check of SQLite 3.40. Opening the index creates today's.
     change(path, "DROP TABLE IF EXISTS patient_alternatives;")
-    change(path, DROP_CHANGED_TRIGGER)
+    change(path, DROP_CHANGED_TRIGGERS)
     try:
         with closing(IndexDatabase(path, sync_folder)) as index:
             index.write(_complete)

@@ -96,12 +96,6 @@ class AbsentRecords(Component):
         if facts is None and (arrival := arrival_of(con, study_uid)):
             facts = arrival.row, arrival.institution, arrival.is_fresh, arrival.arrived_us
         con.execute("DELETE FROM absent_studies WHERE study_uid = ?", (study_uid,))
-        if not records:
-            con.execute(
-                "DELETE FROM report_needs WHERE study_uid = ?1"
-                " AND NOT EXISTS (SELECT 1 FROM studies WHERE study_uid = ?1)",
-                (study_uid,),
-            )
         for record in records:
             kept = {tag: record[tag] for tag in TAGS if record.get(tag)}
             if stripped_text(kept, ISSUER_OF_PATIENT_ID) == self._own_issuer():

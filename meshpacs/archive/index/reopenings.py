@@ -164,19 +164,20 @@ def note_request(
 ) -> list[str]:
     """Reopen the own studies that a new order or question names; returns their UIDs.
 
-    It names them by Study Instance UID, or by accession number and Patient ID.
+    It names them by Study Instance UID, or by accession number and Patient ID. Only its holders
+    know whether a deleted study has a report, so it always gets a row.
     """
+    named = "(study_uid = ?1 OR accession = nullif(?2, '') AND +patient_id = ?3)"
     rows = con.execute(
-        "SELECT DISTINCT study_uid FROM studies t"  # noqa: S608
-        f" WHERE (study_uid = ?1 OR accession = nullif(?2, '') AND +patient_id = ?3) AND {owned}",
+        f"SELECT study_uid, 0 FROM studies t WHERE {named} AND {owned}"  # noqa: S608
+        f" UNION SELECT study_uid, 1 FROM absent_studies WHERE {named}",
         request,
-    )
-    uids = [uid for (uid,) in rows]
-    for uid in uids:
+    ).fetchall()
+    for uid, is_deleted in rows:
         end_mark(con, uid)
-        if _reports(con, uid):
+        if is_deleted or _reports(con, uid):
             _add(con, uid, cause, _NO_IMAGE)
-    return uids
+    return [uid for uid, _ in rows]
 
 
 def note_document(con: sqlite3.Connection, header: Header) -> None:
@@ -249,11 +250,7 @@ def restore_reopenings(con: sqlite3.Connection, rows: Iterable[tuple[str, int, b
 
 
 def _add(con: sqlite3.Connection, study_uid: str, cause: int, root: bytes) -> None:
-    con.execute(
-        "INSERT OR IGNORE INTO reopenings SELECT ?1, ?2, ?3"
-        " WHERE EXISTS (SELECT 1 FROM studies WHERE study_uid = ?1)",
-        (study_uid, cause, root),
-    )
+    con.execute("INSERT OR IGNORE INTO reopenings VALUES (?, ?, ?)", (study_uid, cause, root))
 
 
 def _reports(con: sqlite3.Connection, study_uid: str) -> list[_Report]:

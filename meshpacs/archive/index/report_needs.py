@@ -4,8 +4,9 @@ A study waits for none if a doctor has marked it so, or if all its images were o
 imported. Only the import itself records that. A date alone says nothing, as a modality's clock may
 be wrong, and a rebuilt index has new times of arrival. So a study without a row waits.
 
-A study that is deleted to make room has a row if it is unread then, so that the reading list can
-ask its holders for it. The row of a deleted study ends with its record (`absent_records.py`).
+A study that is deleted to make room has a row unless it is reported then, so that the reading list
+can ask its holders for it. It keeps its `reopenings`, too. Orders, questions and marks act on these
+rows. They outlast the study's record (`absent_records.py`), which a stopped erasure brings back.
 
 An old import still waits if it has an order, a question or a draft, or if its date is missing,
 before 1981 or before the patient's birth. So it does after further images that come from a
@@ -34,7 +35,7 @@ from meshpacs.common.ids import SECOND, NodeId
 from meshpacs.common.limits import MAX_UNREAD_DELETED
 from meshpacs.dataset.attributes import first_text, tag_of
 from meshpacs.dataset.dates import DAY_US, parse_da
-from meshpacs.query.reported_images import NOT_READ, NOTES, PRIOR_DAYS
+from meshpacs.query.reported_images import NOT_READ, NOTES, PRIOR_DAYS, Reopening
 
 FIRST_DAY = date(1981, 1, 1).toordinal()
 """Earlier dates are placeholders, or come from a clock that was reset."""
@@ -57,6 +58,11 @@ NEEDS_REPORT = (
 
 _DECIDED = "CASE WHEN mark NOT NULL THEN mark WHEN is_due THEN 1 WHEN imported_day THEN 0 END"
 """SQL: `NEEDS_REPORT` as far as a row alone says it."""
+
+_REQUESTED = (
+    f"SELECT study_uid FROM reopenings WHERE cause IN ({Reopening.QUESTION:d}, {Reopening.ORDER:d})"  # noqa: S608
+)
+"""SQL: the studies that an order or a question has reopened."""
 
 _END_MARK = "UPDATE report_needs SET is_due = 1, mark = NULL WHERE (NOT is_due OR mark NOT NULL)"
 
@@ -149,6 +155,11 @@ def save_need(con: sqlite3.Connection, need: ReportNeed) -> None:
 def keep_if_unread(con: sqlite3.Connection, study_uid: str) -> None:
     """Give a study that is about to be deleted a row for `unread_absent`, unless it is reported."""
     con.execute(
+        "DELETE FROM report_needs WHERE study_uid = ?1"  # noqa: S608
+        f" AND (SELECT min({IS_REPORTED}) FROM studies t WHERE study_uid = ?1)",
+        (study_uid,),
+    )
+    con.execute(
         f"INSERT OR IGNORE INTO report_needs SELECT study_uid, {_ALL_IMAGES}, NULL, 0, NULL"  # noqa: S608
         f" FROM (SELECT study_uid FROM studies t WHERE study_uid = ? AND {HAS_IMAGES}"
         f" AND NOT {IS_REPORTED}) n",
@@ -157,23 +168,29 @@ def keep_if_unread(con: sqlite3.Connection, study_uid: str) -> None:
 
 
 def unread_absent(con: sqlite3.Connection) -> list[str]:
-    """The deleted studies that may wait for a report, the latest arrivals first."""
+    """The deleted studies that may wait for a report, the reopened and then the latest first."""
     rows = con.execute(
-        f"SELECT study_uid FROM report_needs JOIN absent_now USING (study_uid) WHERE {_DECIDED}"  # noqa: S608
-        " IS NOT 0 GROUP BY study_uid ORDER BY max(arrived_us) DESC LIMIT ?",
+        f"SELECT study_uid FROM absent_now WHERE study_uid IN ({_REQUESTED} UNION"  # noqa: S608
+        f" SELECT study_uid FROM report_needs WHERE {_DECIDED} IS NOT 0) GROUP BY study_uid"
+        f" ORDER BY study_uid IN ({_REQUESTED}) DESC, max(arrived_us) DESC LIMIT ?",
         (MAX_UNREAD_DELETED,),
     )
     return [uid for (uid,) in rows]
 
 
-def needs_of_absent(con: sqlite3.Connection, uids: Collection[str]) -> dict[str, bool]:
-    """Whether these studies need a report, for the deleted ones whose row decides that."""
+def needs_of_absent(con: sqlite3.Connection, uids: Collection[str]) -> dict[str, tuple[bool, bool]]:
+    """For the deleted ones whose rows decide that: whether they need a report, and are reopened."""
     rows = con.execute(
-        f"SELECT study_uid, {_DECIDED} FROM report_needs JOIN absent_now USING (study_uid)"  # noqa: S608
+        f"SELECT study_uid, {_DECIDED}, study_uid IN ({_REQUESTED})"  # noqa: S608
+        " FROM absent_now LEFT JOIN report_needs USING (study_uid)"
         " WHERE study_uid IN (SELECT value FROM json_each(?))",
         (json.dumps(list(uids)),),
     )
-    return {uid: bool(need) for uid, need in rows if need is not None}
+    return {
+        uid: (bool(need or is_reopened), bool(is_reopened))
+        for uid, need, is_reopened in rows
+        if is_reopened or need is not None
+    }
 
 
 def needs_unknown_to_holders(con: sqlite3.Connection, owned: str) -> list[tuple[str, int]]:
@@ -235,6 +252,21 @@ def set_marks(
     ).fetchall()
     for uid, images, imported_day, is_due in rows:
         save_need(con, ReportNeed(uid, int(images), imported_day, bool(is_due), mark))
-        if mark is False:
-            con.execute("DELETE FROM reopenings WHERE study_uid = ?", (uid,))
-    return [uid for uid, *_ in rows]
+    changed = [uid for uid, *_ in rows] + _mark_absent(con, uids, mark=mark)
+    if mark is False:
+        con.executemany("DELETE FROM reopenings WHERE study_uid = ?", ((uid,) for uid in changed))
+    return changed
+
+
+def _mark_absent(con: sqlite3.Connection, uids: Collection[str], *, mark: bool | None) -> list[str]:
+    """Do as `set_marks` for deleted studies. One without a row counts as reported."""
+    rows = con.execute(
+        "SELECT DISTINCT study_uid FROM absent_now LEFT JOIN report_needs USING (study_uid)"  # noqa: S608
+        " WHERE study_uid IN (SELECT value FROM json_each(?1)) AND"
+        f" (images NOT NULL AND mark IS NOT ?2 OR ?2 IS 0 AND study_uid IN ({_REQUESTED}))",
+        (json.dumps(list(uids)), mark),
+    )
+    changed = [uid for (uid,) in rows]
+    update = "UPDATE report_needs SET mark = ? WHERE study_uid = ?"
+    con.executemany(update, ((mark, uid) for uid in changed))
+    return changed

@@ -172,16 +172,17 @@ def has_size(path: Path, size: int) -> bool:
         return False
 
 
+_IS_NEWS = "(:own OR NOT EXISTS (SELECT 1 FROM absent_studies WHERE study_uid = :study_uid))"
+"""SQL: false for a deleted study that is fetched, as that brings no new image or report."""
+
 _KNOWN = (
     f"SELECT content, EXISTS (SELECT 1 FROM losses WHERE sop_uid = :sop_uid), {HAS_RETURNED},"  # noqa: S608
     f" {HAS_ERASED_NAMES}, EXISTS (SELECT 1 FROM corrections WHERE study_uid = :study_uid)"
     " OR EXISTS (SELECT 1 FROM own_patients WHERE study_uid = :study_uid),"
     " EXISTS (SELECT 1 FROM report_needs WHERE study_uid = :study_uid"
-    "  AND (NOT is_due OR mark NOT NULL)"
-    # A deleted study that is fetched has no new images.
-    "  AND (:own OR NOT EXISTS (SELECT 1 FROM absent_studies WHERE study_uid = :study_uid))),"
+    f"  AND (NOT is_due OR mark NOT NULL) AND {_IS_NEWS}),"
     " EXISTS (SELECT 1 FROM studies WHERE study_uid = :study_uid"
-    "  AND (instr(modalities, 'SR') OR instr(modalities, 'DOC')))"
+    f"  AND (instr(modalities, 'SR') OR instr(modalities, 'DOC')) AND {_IS_NEWS})"
     " FROM (SELECT 1) LEFT JOIN instances ON sop_uid = :sop_uid"
 )
 

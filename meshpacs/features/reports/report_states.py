@@ -50,7 +50,7 @@ class ReportStates(Frozen):
     _signed: set[str]
     _absent_owners: AbsentOwners
     _deleted: set[str]
-    """For the filter *Unread*: own studies that were unread when they were deleted here."""
+    """For the filter *Unread*: own studies that are deleted here, and may wait for a report."""
 
     @classmethod
     async def read(cls, node: NodeService, reports: Reports, wanted: str = "") -> Self:
@@ -116,10 +116,12 @@ class ReportStates(Frozen):
         if not (uids := [study_uid_of(match) for match in matches if not match.owners]):
             return matches
         needs = await context.executor.read(context.archive.needs_of_absent, uids)
-        return [
-            replace(match, needs_report=needs.get(study_uid_of(match), match.needs_report))
-            for match in matches
-        ]
+
+        def as_known(match: Match) -> Match:
+            need, is_reopened = needs.get(study_uid_of(match), (match.needs_report, False))
+            return replace(match, needs_report=need, reported=match.reported and not is_reopened)
+
+        return [*map(as_known, matches)]
 
     async def _with_outdated_drafts(self, matches: Iterable[Match]) -> set[str]:
         """The reported studies whose drafts were all saved before the newest report was here.
@@ -170,10 +172,10 @@ class ReportStates(Frozen):
             day = _first_recent_day()
             asked = own if ours else (*search.queries, *own)
             unread = [replace(query, reported=False, priors_before=day) for query in asked]
-            if self._deleted:  # their holders take the old ones for priors
+            if self._deleted:  # their holders take old ones for priors, and know of no reopening
                 uids = {*self._deleted, *NO_STUDY[1]}  # a single UID would name its patient
                 asked = own if ours else search.queries
-                unread += (replace(among(uids, query), reported=False) for query in asked)
+                unread += (among(uids, query) for query in asked)
             return replace(search, queries=tuple(unread))
         if ours:
             search = replace(search, queries=own)

@@ -19,7 +19,7 @@ from meshpacs.common.backoff import Backoff
 from meshpacs.common.errors import LocalFault, MeshError, ungrouped
 from meshpacs.common.ids import DAY_S, NodeId
 from meshpacs.common.instances import InstanceEntry, study_root
-from meshpacs.common.limits import RECOVERABLE_S
+from meshpacs.common.limits import MAX_KEPT_UNREAD, RECOVERABLE_S
 from meshpacs.common.structs import Component, Frozen, Mutable, field
 from meshpacs.mesh.replication.coordinator_leases import LeasedElsewhere
 from meshpacs.node.core.context import NodeContext
@@ -262,7 +262,11 @@ class OldStudies(Component):
             for request in await self._commitments.open_requests()
             for reference in await self._commitments.references(request) or ()
         ]
+        needs = await read(
+            lambda: archive.needs_unknown_to_holders(archive.visibility.issuers().is_owned)
+        )
         return {
+            **{uid: KeptFor.WORK for uid, need in needs[:MAX_KEPT_UNREAD] if need},
             **dict.fromkeys((await read(archive.studies_of, uncommitted)).values(), KeptFor.WORK),
             **dict.fromkeys(await self._in_work(), KeptFor.WORK),
             **{
@@ -292,6 +296,8 @@ class OldStudies(Component):
         if run.is_wanted and refusal and trio.current_time() < refusal.until_s:
             raise _KeptError(refusal.reason)
         if uid in keeps:
+            if keeps[uid] is KeptFor.WORK:
+                await self._check_only_ours(uid)  # that reason outlasts the work
             raise _KeptError(keeps[uid])
         if self._holds.is_held(uid):
             raise _KeptError(KeptFor.HOLD)

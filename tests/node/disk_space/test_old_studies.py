@@ -12,6 +12,7 @@ from meshpacs.common.structs import replace
 from meshpacs.features.reports.store import StudyOrigin
 from meshpacs.features.reports.views import DraftView
 from meshpacs.node.core.view_json import to_json
+from meshpacs.node.disk_space import old_studies as old_studies_module
 from meshpacs.node.disk_space.old_studies import AgeOrSize
 from tests.features.export.test_archive_export import blob, image, take_in
 from tests.node.whole_nodes import local_mesh
@@ -53,6 +54,17 @@ async def clinics(tmp_path):
         await nord.service.copies.replace_own(*nord.context.archive.study_uids())
         await leased(nord, 2)
         yield nord, *others
+
+
+async def test_a_few_studies_stay_of_which_only_the_owner_knows_that_they_wait(
+    clinics, monkeypatch
+):
+    nord = clinics[0]
+    nord.context.archive.mark_need([FIRST, "1.2.3.2"], 0, mark=True)
+    assert (await nord.service.old_studies.delete(ALL)).studies == 1
+    assert here(nord) == [1, 2]
+    monkeypatch.setattr(old_studies_module, "MAX_KEPT_UNREAD", 1)
+    assert (await nord.service.old_studies.delete(ALL)).studies == 1
 
 
 async def test_studies_go_by_age_after_a_preview_that_deletes_nothing(clinics):

@@ -183,7 +183,7 @@ class Studies(Views):
         except ValueError as error:
             raise invalid_form() from error
         picked = set(map(check_uid, form.getlist("study")))
-        uids = sorted(await self._own_studies(search) if "all" in form else picked)
+        uids = sorted(await self._own_studies(request, search) if "all" in form else picked)
         changed = 0
         for at in range(0, len(uids), MARKED_TOGETHER):
             some = uids[at : at + MARKED_TOGETHER]
@@ -216,15 +216,17 @@ class Studies(Views):
             node.finder, typed, deleted, node.note_exchange.store.table.revision, answers
         )
 
-    async def _own_studies(self, search: Search) -> set[str]:
+    async def _own_studies(self, request: Request, search: Search) -> set[str]:
         """The UIDs of this clinic's studies on all pages of a list."""
         states = await ReportStates.read(self._node, self._node.reports, search.filters.report)
         typed = await self._prepared(search, states, ours=True)
+        ours = await self._ours(request, typed)
         uids = set[str]()
         order = replace(search.order, after=None, count=MARKED_TOGETHER)
         while True:
-            found = await search_own_archive(self._node.finder, typed, order)
-            uids.update(map(study_uid_of, found.matches))
+            found = await ours.page(order)
+            listed, _ = await states.filtered(found)  # holders do not filter deleted studies
+            uids.update(map(study_uid_of, listed.matches))
             if found.next is None:
                 break
             order = replace(order, after=found.next)
