@@ -80,7 +80,7 @@ def test_an_updated_home_has_the_triggers_and_indexes_of_a_new_one(tmp_path, pre
     printed = subprocess.check_output([sys.executable, "-P", schemas.__file__], env=environment)
     released = triggers_and_indexes(json.loads(printed))
     scripts = *present, *indexes.BEFORE_0_7_0, *indexes.BEFORE_0_10_0
-    scripts += indexes.DROP_CHANGED_TRIGGER, practice_software.MOVE_ORDERS
+    scripts += indexes.DROP_CHANGED_TRIGGERS, practice_software.MOVE_ORDERS
     dropped = set(re.findall(r"DROP \w+ (?:IF EXISTS )?(\w+)", "\n".join(scripts)))
     kept = {each for each in released if not {each.name, table_of(each)} & dropped}
     assert kept

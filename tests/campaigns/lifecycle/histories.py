@@ -370,6 +370,12 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
+    known = EVENTS if options.subject == "neutral" else KINDS
+    if unknown := [name for name in options.only if name not in known]:
+        raise SystemExit(
+            f"The subject {options.subject} has no {', '.join(unknown)}. "
+            f"Choose --only from: {', '.join(known)}."
+        )
     if options.subject == "neutral":
         return run_comparisons(context, options.histories, options.only)
     with seaweedfs(context.folder / "s3") if options.s3 else nullcontext() as s3:

@@ -30,6 +30,8 @@ from tests.campaigns.lifecycle.world import NAMES
 
 CLINICS = NAMES[:3]
 
+LEGEND = "+ is seen only with the event, - only without it: clinic | question | way in | value"
+
 
 class _SimulatedDatetime(datetime):
     @classmethod
@@ -43,6 +45,8 @@ class Comparison:
     def __init__(self, folder: Path, seed: int) -> None:
         self._seed, self._homes, self._saved = seed, folder / "homes", folder / "saved"
         self._baselines: dict[float, set[str]] = {}
+        self.acted_on = ""
+        """The clinic and study of the last event."""
         shutil.rmtree(self._homes, ignore_errors=True)
 
         async def live(world: NeutralWorld) -> None:
@@ -62,6 +66,7 @@ class Comparison:
             DoesNotFitError: the event cannot happen after this history.
         """
         event = EVENTS[name]
+        self.acted_on = ""
         facts, names = self._trial(event.seen_at_s, name)
         if event.seen_at_s not in self._baselines:
             self._baselines[event.seen_at_s], _ = self._trial(event.seen_at_s)
@@ -81,13 +86,15 @@ class Comparison:
             past = self._past
             world.studies = list(past.studies)
             world.restricted, world.corrected = past.restricted, past.corrected
-            world.marked = past.marked
+            world.marked, world.reopened, world.replaced = past.marked, past.reopened, past.replaced
             for name in CLINICS:
                 await world.add(name).start(world.nursery)
             await world.begin_trial()
             if event:
                 world.random = Random(f"{self._seed} {event}")
                 names.update(await EVENTS[event].happen(world) or {})
+                named = (key for key in ("clinic", "study", "other study") if key in names)
+                self.acted_on = ", ".join(f"{key} {names[key]}" for key in named)
             await world.settle()
             await world.wait_until(seen_at_s)
             facts.update(fact.replace("gate", "") for fact in await world.observe())
@@ -150,9 +157,10 @@ def run_comparisons(context: CampaignContext, histories: int, only: Collection[s
             kinds.update(new)
             if lines:
                 title = f"--seed {seed} --only {name}: {len(differences)} differences, such as"
-                outcome.failures.append("\n    ".join((title, *lines)))
-                context.say(outcome.failures[-1])
+                acted_on = f"The event acted on: {comparison.acted_on or 'unknown'}"
+                outcome.failures.append("\n    ".join((title, *lines, acted_on, LEGEND)))
             if outcome.counts["histories"] == histories:
                 break
-        context.say(f"seed {seed}: {outcome.counts['histories']} histories so far")
+        done, failed = outcome.counts["histories"], outcome.counts["with differences"]
+        context.say(f"seed {seed}: {done} histories so far, {failed} with differences")
     return outcome

@@ -87,6 +87,10 @@ UNKNOWN_MARK = Allowed(
 
 ABSENT = (
     UNKNOWN_MARK,
+    Allowed(
+        r"^- \w+ \| all unread \| page \| [\w ]+: ({reopened}) ",
+        "reports.md#while-the-owner-is-off",
+    ),
     Allowed(r"^- .*(stored|owner): \S+ {clinic}$", "replication.md#searches-during-an-absence"),
     Allowed(
         rf"{ALL_ANSWERED}|its studies were searched at|Ask absent clinics when they are back",
@@ -135,12 +139,19 @@ async def _start(world: NeutralWorld, clinic: Clinic) -> None:
 
 @event()
 async def restart(world):
-    for clinic in world.random.sample(world.running, world.random.choice((1, 3))):
+    clinics = world.random.sample(world.running, world.random.choice((1, 3)))
+    for clinic in clinics:
         await clinic.stop()
         await _start(world, clinic)
+    return {"clinic": " and ".join(map(str, clinics))}
 
 
-@event()
+@event(
+    Allowed(
+        r"^\+ {clinic} .*to do: .*Which is right\?.*from recovered",
+        "patient-data.md#duplicate-instances",
+    )
+)
 async def rebuild_index(world):
     await (clinic := world.random.choice(world.running)).stop()
     for file in clinic.home.archive.glob("index.sqlite*"):
@@ -231,7 +242,11 @@ async def export_study(world):
 
 async def _close(world: NeutralWorld, clinic: Clinic) -> Names:
     await clinic.stop()
-    return {"clinic": clinic, "marked": _marked(world, clinic) if world.is_separate else "none"}
+    return {
+        "clinic": clinic,
+        "marked": _marked(world, clinic) if world.is_separate else "none",
+        "reopened": "|".join(study.uid for study in world.reopened if world.owner(study) is clinic),
+    }
 
 
 @event(*ABSENT, seen_at_s=NIGHT_S)
@@ -284,6 +299,7 @@ async def resend(world):
     study = _study(world)
     for file in study.files():
         assert await world.owner(study).store(file)
+    return {"clinic": study.owner, "study": study.uid}
 
 
 @event(CACHED)
@@ -371,7 +387,8 @@ async def unidentified_brings_cd(world):
 
 @event()
 async def other_is_ordered(world):
-    await world.schedule(world.random.choice(world.running), OTHER)
+    await world.schedule(clinic := world.random.choice(world.running), OTHER)
+    return {"clinic": clinic}
 
 
 @event(HIS_ROW)
@@ -379,7 +396,7 @@ async def other_is_corrected(world):
     clinic, study = _his(world)
     change = world.random.choice((("--name", "Anderson^Emil"), ("--patient-id", "89")))
     await succeed(clinic, "correct", study.uid, *change, "--yes")
-    return {"study": study.uid}
+    return {"clinic": clinic, "study": study.uid}
 
 
 @event(
@@ -396,7 +413,7 @@ async def other_is_restricted(world):
 async def other_is_erased(world):
     clinic, study = _his(world)
     await succeed(clinic, "erase", study.uid, "--reason", "requested", "--yes")
-    return {"study": study.uid}
+    return {"clinic": clinic, "study": study.uid}
 
 
 # ---------------------------------------------------------------- members and decisions
@@ -448,7 +465,10 @@ async def undo_restriction(world):
     )
 )
 async def undo_erasure(world):
-    """Not of Anna's last study at the clinic that may have confirmed her prior: that match ends."""
+    """Not of Anna's last study at the clinic that may have confirmed her prior: that match ends.
+
+    The study with replaced images is erased, too.
+    """
     erase = "erase {uid} --reason other --yes"
     hers = world.studies[0]
     is_last = (
@@ -457,7 +477,13 @@ async def undo_erasure(world):
     study = world.random.choice([s for s in world.studies[is_last:] if s.person in PATIENTS])
     drafts = await world.owner(study).service.reports.store.studies(signed=False)
     names = await _take_back(world, study, erase, "erase {uid} --stop")
-    return {**names, "drafted": study.uid if study.uid in drafts else "none"}
+    (replaced,) = world.replaced
+    await _take_back(world, replaced, erase, "erase {uid} --stop")
+    return {
+        **names,
+        "other study": replaced.uid,
+        "drafted": study.uid if study.uid in drafts else "none",
+    }
 
 
 @event()

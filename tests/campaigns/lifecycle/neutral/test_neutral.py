@@ -4,8 +4,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from meshpacs.archive import archive
+from meshpacs.archive.erased_instances import ErasedInstances
 from meshpacs.archive.index import report_needs
 from meshpacs.archive.index.absent_records import AbsentRecords
+from meshpacs.features.reports import set_up
+from meshpacs.node.disk_space import old_studies
 from meshpacs.node.local_ids.local_patients import LocalPatients
 from meshpacs.node.replication.attendances import Attendances
 from tests.campaigns.lifecycle.neutral.comparison import Comparison
@@ -26,6 +30,10 @@ def test_a_neutral_event_changes_nothing(tmp_path, seed, events):
 
 TAKEN_BACK = {
     "free_space": (3, (AbsentRecords, "matching", lambda *_: []), "ARCHIVE | study: "),
+    "free_space, unread": (3, (archive, "keep_if_unread", lambda *_: None), "| all unread | "),
+    "free_space, reopened": (3, (old_studies, "MAX_KEPT_UNREAD", 0), "| all unread | "),
+    "undo_erasure": (3, (ErasedInstances, "_versions", lambda *_: {}), "to do: "),
+    "close_for_night": (3, (set_up, "needs_to_state", AsyncMock(return_value=())), " Unread"),
     "close_for_week": (
         3, (Attendances, "is_likely_closed", Attendances.is_stop_believed), "status: C001",
     ),
@@ -42,5 +50,5 @@ TAKEN_BACK = {
 def test_a_fix_that_is_taken_back_is_found(tmp_path, monkeypatch, event):
     seed, fault, expected = TAKEN_BACK[event]
     monkeypatch.setattr(*fault)
-    differences = Comparison(tmp_path, seed).differences(event)
+    differences = Comparison(tmp_path, seed).differences(event.partition(",")[0])
     assert any(expected in difference for difference in differences), differences

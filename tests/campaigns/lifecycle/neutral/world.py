@@ -11,6 +11,7 @@ import pydicom
 from meshpacs.common.ids import DAY_S, HOUR_S
 from meshpacs.features.reports.needs import NeedMark
 from meshpacs.features.reports.views import DraftView
+from meshpacs.node.core.hooks import StudyRequest
 from meshpacs.web.users import UserRole, add_user
 from tests.campaigns.lifecycle.clinic import Clinic, Json
 from tests.campaigns.lifecycle.hosts import EPOCH_S, on, with_threads
@@ -43,7 +44,7 @@ NEW = Person("Neumann^Dora", "19920817")
 OTHER = Person("Anders^Emil", "19481130")
 """The other patient of the events. Nobody searches for him."""
 REGULAR = Person("Alltag^Frieda", "19630412")
-"""Her examinations show each node the name of its own institution."""
+"""Her examinations show each node the name of its own institution, and fill the reading lists."""
 
 
 class Study(NamedTuple):
@@ -102,6 +103,8 @@ class NeutralWorld(World):
         self.restricted: set[Study] = set()
         self.corrected: set[Study] = set()
         self.marked: set[Study] = set()
+        self.reopened: set[Study] = set()
+        self.replaced: list[Study] = []
         self.fits = True
 
     def add(self, name: str) -> Clinic:
@@ -209,8 +212,29 @@ class NeutralWorld(World):
         if chance(0.25):
             self.restricted.add(carla := self.studies[3])
             await succeed(self.owner(carla), "restrict", carla.patient_id)
+        await self._fill_reading_lists()
         await self.settle()
         await self.wait_until(TRIAL_S - HOUR_S)
+
+    async def _fill_reading_lists(self) -> None:
+        """Each clinic gets studies whose status only it knows, and one replaces its images."""
+        for clinic in self.running:
+            await self._report(self.studies_at(clinic, REGULAR)[0], "mark")
+            sent = {"patient_id": id_at(clinic, REGULAR)}  # never imported
+            await self.examine(clinic, REGULAR, 700, **sent)
+            self.reopened.add(ordered := await self.examine(clinic, REGULAR, 750, **sent))
+            await self._report(ordered, "sign")
+            with on(clinic.host):
+                await clinic.service.context.events.ordered.tell(StudyRequest(ordered.uid))
+        clinic = self.random.choice(self.running)
+        self.replaced.append(flipped := await self.examine(clinic, REGULAR, HISTORY_DAYS))
+        self.reopened.add(flipped)
+        await self._report(flipped, "sign")
+        await self.settle()
+        for file in flipped.files():
+            data = pydicom.dcmread(io.BytesIO(file))
+            data.PixelData = data.PixelData[::-1]
+            assert await clinic.store(written(data), "CT1")
 
     async def _report(self, study: Study, act: str) -> None:
         reports = self.owner(study).service.reports
