@@ -13,6 +13,7 @@ Mutated input comes in blocks. All of a block follows from (seed, target, block)
 
 import argparse
 import contextlib
+import gc
 import re
 import resource
 import signal
@@ -32,6 +33,7 @@ from typing import Any
 import structlog
 import trio
 
+from meshpacs.common.c_library import trim
 from meshpacs.common.errors import MeshError
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
 from tests.fuzz.dicom_files import DicomFiles
@@ -255,7 +257,9 @@ class MutationRun:
 
 
 def _resident_mb() -> int:
-    """Memory of this process, or its peak where there is no /proc."""
+    """Memory that this process still uses, or its peak where there is no /proc."""
+    gc.collect()
+    trim()  # as a node does each minute
     with contextlib.suppress(OSError):
         pages = int(Path("/proc/self/statm").read_text("ascii").split()[1])
         return pages * resource.getpagesize() >> 20
