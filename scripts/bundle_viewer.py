@@ -5,6 +5,7 @@
     PYTHON scripts/bundle_viewer.py none    does nothing
 
 The Debian package and the container are built with it. It refuses a package with another digest.
+The viewer's licence ends up in `share/meshpacs/viewer/LICENSE`, and in the package's `copyright`.
 """
 
 import shutil

@@ -4,7 +4,7 @@ Sizes depend on the content, so an observer can recognise a study whose images t
 can repeatedly put text into an instance can test guesses about its other attributes, and through
 the dictionary about its series. Sorted lists are compressed several rows at a time, which allows
 the same across patients despite padding; so they are not compressed if any member limits its
-readers.
+readers. A dictionary is always a chunk that the link has carried, so the receiver may read it.
 
 The receiver measures the bandwidth. A sender cannot tell a slow connection from a receiver that is
 busy decoding, and would never stop compressing. Portable disks get zstd only: JPEG-LS is slower

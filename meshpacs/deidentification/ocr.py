@@ -1,4 +1,4 @@
-"""Finds burned-in text with RapidOCR. Needs the extra `ocr`, whose wheels contain the models."""
+"""Finds burned-in text with RapidOCR, offline: the wheels of the extra `ocr` contain the models."""
 
 import io
 import math

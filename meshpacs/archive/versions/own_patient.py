@@ -6,7 +6,8 @@ stores records of files, and not the patient, so that the rule follows a correct
 transaction. The node derives the table from the manifests, also after a restore or a rebuild.
 
 Two owners' versions conflict only if they have different pixels, name two people, or have different
-Patient IDs and no birth date. Images of another person never get the owner's patient.
+Patient IDs and no birth date. Images of another person never get the owner's patient. A different
+family name alone does not make another person.
 """
 
 import json

@@ -126,6 +126,8 @@ class ReportStates(Frozen):
     async def _with_outdated_drafts(self, matches: Iterable[Match]) -> set[str]:
         """The reported studies whose drafts were all saved before the newest report was here.
 
+        Only the filter *Draft* shows such drafts.
+
         The report panel fetches the reports, so whoever writes an addendum has them here.
         """
         context = self._node.context

@@ -237,6 +237,8 @@ def found(
 ) -> tuple[MeshId, bytes]:
     """Create a mesh: its id and its genesis entry. `others` are other founders' public keys.
 
+    No command passes a `threshold` yet, so each founder invites and revokes without the others.
+
     Raises:
         LocalFault: the name cannot be shown, or there are fewer founders than the threshold.
     """

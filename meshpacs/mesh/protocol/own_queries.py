@@ -7,7 +7,8 @@ with a report that names every member. Members that were silent before are not w
 
 A pruned flood brings back receipts, and holders are recalled at once. If that fails, or the flood
 did, the query is flooded again over all links, which then carry the rows too. A holder is not
-recalled if its receipt confirms the rows in `list_answer_cache.py`.
+recalled if its receipt confirms the rows in `list_answer_cache.py`. A member can provoke the second
+flood by withholding its answer, and forwarders then see the padded sizes of the answers.
 """
 
 import hashlib

@@ -7,6 +7,9 @@ the owner's part of the oldest copies, which must make way.
 
 A study enters a full holder only if it ranks within `YOUNG_UP_TO` of the space, and leaves only
 once it ranks beyond `KEPT_UP_TO`. This gap lets the two rules come to rest.
+
+A full holder passes old copies on every three or four days, which can take up to a week. At worst,
+each new study is then transferred twice: first to that holder, and later to another member.
 """
 
 from collections.abc import Collection, Mapping, Sequence

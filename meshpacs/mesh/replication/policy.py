@@ -29,7 +29,8 @@ three within a week always do (at least 2.17), and five within a day or two give
 LOWER_BELOW = 0.7
 """Hysteresis: the number of copies falls only when this share of the lower number is enough.
 
-A study that three clinics have used keeps its third copy for two to three weeks.
+A study that three clinics have used keeps its third copy for two to three weeks. One that five
+have used is back to two copies after 33 days.
 """
 
 

@@ -1,7 +1,8 @@
 """How a relay shares its connections, bandwidth and daily volume among calls (PROTOCOL 14.4).
 
 Queries have a quota of their own, so that images cannot keep them out. Fetches and copies share
-the configured limits, and copies always leave a part of each limit to the users who wait.
+the configured limits, and copies always leave a part of each limit to the users who wait. A relay
+counts its days from the start of its node, not from midnight.
 
 Relayed traffic has about 6 % of overhead, and each byte enters and leaves the server.
 """

@@ -19,7 +19,8 @@ class KeptFor(StrEnum):
     VERSIONS = "versions"
     """It has inactive versions of instances, which no lease covers."""
     WORK = "work"
-    """A user or a feature still needs it here."""
+    """It is being read, or needed for a draft, question, link, appointment, result, storage
+    commitment or collection."""
 
 
 class OldStudiesView(Mutable, kw_only=True):

@@ -212,6 +212,7 @@ def _log_in(smtp: smtplib.SMTP, server: SplitResult) -> None:
             "Use its port for submission, usually 587 or 465, or give no user.",
         )
     if code not in (235, 503):  # 503: logged in already
+        # Gmail wants an app password with 534 5.7.9; Microsoft 365 refuses all with 535 5.7.139.
         raise smtplib.SMTPAuthenticationError(code, words)
 
 

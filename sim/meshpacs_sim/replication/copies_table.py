@@ -97,7 +97,8 @@ class CopiesTable:
     """The day on which each node, from node 0, joins the mesh. Further nodes are members from the
     beginning."""
     moves: bool = True
-    """Whether copies move, so that the nodes that are always on hold the recent studies."""
+    """Whether copies move, so that the nodes that are always on hold the recent studies. Where
+    these are full, moves make a simulation two to five times slower."""
     demand: Literal["lookups", "visits"] = "lookups"
     """`lookups`: clinics make `requests_a_day` requests. `visits`: each new study is a patient's
     visit, at which the clinic opens that patient's priors. `elsewhere_percent` of the return visits

@@ -2,7 +2,7 @@
 
 const MOST_STEPS = 200; // of the track; each stands for some images of a longer stack
 
-/** Of the images in one step, the first of these states counts. */
+/** Of the images in one step, the first of these states counts: red, yellow, dark or light. */
 const STATES = ["missing", "key", "waiting", "arrived"];
 
 export class ScrollBar {
