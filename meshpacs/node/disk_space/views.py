@@ -19,8 +19,8 @@ class KeptFor(StrEnum):
     VERSIONS = "versions"
     """It has inactive versions of instances, which no lease covers."""
     WORK = "work"
-    """It is being read, or needed for a draft, question, link, appointment, result, storage
-    commitment or collection."""
+    """It is being read, or needed for a draft, question, link, appointment, forwarding, result,
+    storage commitment or collection."""
 
 
 class OldStudiesView(Mutable, kw_only=True):
