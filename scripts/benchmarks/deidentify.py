@@ -1,4 +1,7 @@
-"""`meshpacs deidentify`, compared with Orthanc's anonymization of the same study."""
+"""`meshpacs deidentify`, compared with Orthanc's anonymization of the same study.
+
+Orthanc has stored the study already. Neither syncs its files.
+"""
 
 import importlib.util
 import json

@@ -2,6 +2,15 @@
 
 All run without Nagle's algorithm, with which DCMTK waits 40 ms for each instance. The clients have
 their files in memory.
+
+A round includes the start of DCMTK's tool. One of C-STORE sends new instances while the other
+archives are stopped. Single rounds of C-MOVE and C-STORE vary by a factor of up to three.
+
+- Before the copy begins, one study arrives in parts. While copies are sent, earlier studies are
+  being copied, and their holder shares the cores.
+- From another clinic, the node fetches the study, while an Orthanc at that clinic sends straight to
+  the client. The connection is the limit. The copy's holder has 20 Mbit/s.
+- From the disk, each image is hashed. Without SHA instructions, that is the limit.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,4 +1,8 @@
-"""Start and memory of a node whose clinic has erased 20,000 studies a year for 30 years."""
+"""Start and memory of a node whose clinic has erased 20,000 studies a year for 30 years.
+
+The notes are generated and signed with the nodes' keys: monthly batches with their approvals and
+receipts, and a daily digest of each audit log.
+"""
 
 import os
 import shutil

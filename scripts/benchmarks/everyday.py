@@ -1,6 +1,14 @@
 """Everyday situations of a small clinic, at a node and at Orthanc with the same archive.
 
 `everyday_clients.py` has what the users do. Only what the wanted rows need is set up.
+
+- Each result is checked by its number of images or its size. Rows that read repeat one request with
+  warm caches, and have five times the rounds if they are short. Rows that store come last, with a
+  new study in each round; the other archive is stopped meanwhile.
+- The first two folders of `--images` replace the CT and the MR. DCMTK compresses the CT for the
+  rows that decode. The mammogram and the ultrasound cine are always generated.
+- In a mesh, a second clinic at a round trip of 50 ms has fetched the studies. Each request follows
+  a QIDO-RS for its study's UID by 0.3 s, as in a viewer. In all other rows the node has no members.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,4 +1,14 @@
-"""What the users of `everyday` do, at the node and at Orthanc. Each action times only itself."""
+"""What the users of `everyday` do, at the node and at Orthanc. Each action times only itself.
+
+- The start of DCMTK's tool or of `meshpacs import` counts. C-ECHO and the rows with an association
+  for each image use a minimal client instead.
+- A viewer's frames are requested as OHIF does: one request for each image, in the series' order.
+- The deletion is of a study that the round has just stored, although it is the last copy.
+- The page's upload sends the requests of the page's script without a browser, and answers its
+  question about the patient at once. Orthanc does not ask that question.
+- Orthanc's REST API stands in for the page, Python's client, the import, the deletion and zip
+  files. It takes one file in each request: four at a time for the upload, and otherwise one by one.
+"""
 
 import json
 import re

@@ -1,4 +1,8 @@
-"""A fetch from node to node, compared with one through a relay, a bare archive and DCMTK."""
+"""A fetch from node to node, compared with one through a relay, a bare archive and DCMTK.
+
+A fetch ends when all instances are verified, durable and indexed. Its processor time is that of all
+its nodes.
+"""
 
 from collections.abc import Sequence
 from pathlib import Path

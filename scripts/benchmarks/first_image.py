@@ -1,4 +1,8 @@
-"""The time from the click on a study to its images, in Chromium, at a node in the grown mesh."""
+"""The time from the click on a study to its images, in Chromium, at a node in the grown mesh.
+
+The time counts from the button's release. The node uses the press to list the study and to contact
+the other clinic.
+"""
 
 import shlex
 import subprocess

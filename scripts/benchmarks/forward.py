@@ -1,4 +1,9 @@
-"""Forwarding rules: their speed beside Orthanc, and what they cost."""
+"""Forwarding rules: their speed beside Orthanc, and what they cost.
+
+Sending is timed from `retry` to the last answer, at a node whose study has its copy at a second
+member. The other rows are from lone nodes. The ten rules match every image, but do not send during
+the measurement. The backlog's studies have one image each, and their destination is off.
+"""
 
 import os
 from collections.abc import Callable, Sequence

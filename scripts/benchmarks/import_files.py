@@ -1,4 +1,8 @@
-"""An import of files into a node, compared with a program that only hashes and writes them."""
+"""An import of files into a node, compared with a program that only hashes and writes them.
+
+An import ends when all instances are durable and indexed. Small images with large headers have a
+lower ratio, because the bare archive does not parse them.
+"""
 
 from benchmarks.bare_archive import BARE, THREADS, store_bare
 from benchmarks.comparison import NODE, Comparison

@@ -1,4 +1,11 @@
-"""Figures, goals, and the folders and options that all benchmarks get."""
+"""Figures, goals, and the folders and options that all benchmarks get.
+
+A figure has no goal if the host's processor limits it for a known reason. Goals apply to elapsed
+time, unless a benchmark says otherwise. A server's processor time includes its child processes and
+background work. Benchmarks that need one series take the first of `--images`, and those with DCMTK
+need uncompressed files. `relay` and `browsers` always send random pixels, so that compression does
+not lighten their load.
+"""
 
 import itertools
 import os

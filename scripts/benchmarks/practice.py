@@ -1,6 +1,10 @@
 """A practice of the grown mesh, and a lone node on its host that gets the same new studies.
 
 The benchmarks `open`, `web` and `dimse` share both, and run their clients and Orthanc on that host.
+
+Each retrieved study has a copy at another clinic. A study of 30 images has no goal against the lone
+node, since the check's round trip outlasts its transfer. In rows "from the disk" the files are not
+in the page cache, and Orthanc has no cache; the host of a virtual machine may still cache them.
 """
 
 import ssl

@@ -1,4 +1,8 @@
-"""Queries to the whole mesh: beside one Orthanc at each clinic, and as archive and mesh grow."""
+"""Queries to the whole mesh: beside one Orthanc at each clinic, and as archive and mesh grow.
+
+The client merges nothing. The servers have no network delay between them, so the goals are those of
+the processor time. `tests/request_costs` counts what a query does, without a clock.
+"""
 
 import io
 import random

@@ -1,4 +1,8 @@
-"""A node with its images in SeaweedFS, compared with one with local files, and with plain GETs."""
+"""A node with its images in SeaweedFS, compared with one with local files, and with plain GETs.
+
+The ratio of C-STORE is unsteady, because the uploads and SeaweedFS compete with it for the cores.
+Unlike the plain GETs, the node decrypts and verifies each image, and writes it to its cache.
+"""
 
 import os
 import shutil

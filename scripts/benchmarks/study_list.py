@@ -1,4 +1,8 @@
-"""The response time of the page's study list, with large archives."""
+"""The response time of the page's study list, with large archives.
+
+The nodes are idle, and their text index is off. While a node builds its indexes after the first
+start with such an archive, the list takes about twice as long.
+"""
 
 import html
 import json

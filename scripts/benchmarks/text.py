@@ -1,4 +1,7 @@
-"""Text queries in a large archive, and what the text index costs a C-STORE."""
+"""Text queries in a large archive, and what the text index costs a C-STORE.
+
+The series are varied from one real MR header, and every fourth has a report of 100 words.
+"""
 
 import random
 import shutil

@@ -2,6 +2,8 @@
 
 One clinic acts, and the IP packets of all five are counted. The sum is also what each clinic sends
 if all of them act alike.
+
+A day is scaled from single requests, and from a minute of idling. The nodes need no relay.
 """
 
 import json

@@ -2,6 +2,10 @@
 
 Replication, rsync and Orthanc each send a study over a line of their own, at the same time. The
 line's modem has a long queue. Small UDP packets go there and back meanwhile.
+
+The delay is the time above the idle round trip; lost packets do not count. The nodes lack `pixel`
+and ask for BBR, while the others use CUBIC. Orthanc compresses each image before it sends it, and
+the queue drains meanwhile. At 20 Mbit/s it cannot fill the line, and is left out.
 """
 
 import select

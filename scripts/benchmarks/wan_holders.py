@@ -3,6 +3,8 @@
 The same images are stored as two studies: both holders have one, and only the faster has the other.
 So no holder stops between the measurements. The fetching node restarts before each, because it
 would remember the speeds that it has measured.
+
+The nodes lack `pixel`. Duplicates are the IP bytes that arrive beyond those from one holder.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

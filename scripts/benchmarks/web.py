@@ -2,6 +2,11 @@
 
 TLS is measured at the nodes alone. Debian 13's Orthanc crashes at the first HTTPS request, because
 its web server calls a function that OpenSSL 3 lacks.
+
+Repeated requests for a series share one check of the other clinics, but a study is always checked.
+Frames and JPEG images are requested one by one on a kept connection. Each round requests other
+images, and the JPEG rounds repeat those of the frames. These rows mostly measure the fixed cost of
+a request: the HTTP server, the routing, the gate and the switches to a thread.
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,9 @@
-"""Lets a person use the grown mesh, and make its clinics fail."""
+"""Lets a person use the grown mesh, and make its clinics fail.
+
+`off` stops a node, `freeze` suspends its process, and `cut` drops all its packets. `busy` delays
+its upload by 1.5 s and leaves it 2 Mbit/s. `bytes` prints the IP bytes that it has sent and
+received. In the background, feed the commands by `tail -f FILE |`.
+"""
 
 import secrets
 import shlex

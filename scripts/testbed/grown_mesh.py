@@ -7,6 +7,14 @@ The nodes have default settings, including their ports, since each has a network
 
 Code with another schema migrates a copy of the oldest homes, once. The files of old studies are
 hard links into that cache: to damage one, replace it. Studies with real images are not cached.
+
+- The practices own the old studies (`--studies N`), of one tiny image each, and the hub has their
+  copies. A text search finds only each node's newest 500, and their storage proofs are never due.
+- For each series, a patient named Sample has today's study at North, and priors at South and East.
+- North has restricted one patient. Each node remembers a backup that does not exist.
+- The practices have learned their office hours: Monday to Friday, 7:00 to 18:00.
+
+A start is fastest if `--folder` is on the cache's file system. Remove the cache to build it anew.
 """
 
 import os
