@@ -10,6 +10,7 @@ A rebuilt index gets them back from here, as the files of the images do not have
 | `program_results` | all: which documents are not reports |
 | `report_needs` | all: which studies wait for no report |
 | `reopenings` | all: what has arrived since a study's report |
+| `versions` | the order in which the versions of an image were received, unless it is unknown |
 
 Triggers note which rows change, and these are copied as soon as the index has them durably. A new
 image from a modality rarely changes one. A comparison after each start copies what a crash, a
@@ -33,6 +34,7 @@ from meshpacs.archive.index.database import (
     save_manifest,
 )
 from meshpacs.archive.index.reopenings import restore_reopenings
+from meshpacs.archive.versions.version_order import KNOWN_ORDER, restore_order
 from meshpacs.common import disk
 from meshpacs.common.errors import MeshError
 from meshpacs.common.logger import log
@@ -60,6 +62,9 @@ CREATE TABLE IF NOT EXISTS report_needs (
 ) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS reopenings (
     study_uid, cause, root, PRIMARY KEY (study_uid, cause, root)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS versions (
+    sop_uid, number, root, PRIMARY KEY (sop_uid, number)
 ) WITHOUT ROWID;
 COMMIT;
 """
@@ -111,6 +116,7 @@ TABLES = {
     "reopenings": _Table(
         "study_uid", "cause, root", "SELECT * FROM reopenings", "reopenings", 2_000
     ),
+    "versions": _Table("sop_uid", "number, root", KNOWN_ORDER, "conflicts", 2_000),
 }  # fmt: skip
 
 _IS_HERE = "{row}.study_uid IN (SELECT study_uid FROM studies)"
@@ -133,6 +139,7 @@ TRIGGERS = (
     ("INSERT ON program_results", "program_results", "1"),
     *((f"{act} ON report_needs", "report_needs", "1") for act in ("INSERT", "UPDATE", "DELETE")),
     *((f"{act} ON reopenings", "reopenings", "1") for act in ("INSERT", "DELETE")),
+    *((f"{act} ON conflicts", "versions", "1") for act in ("INSERT", "DELETE")),
 )
 """Changes of the index, the table of the record that they affect, and on which condition."""
 
@@ -201,6 +208,7 @@ class OwnerRecord:
                 self._rows("SELECT * FROM report_needs"),
             )
             restore_reopenings(tx.con, self._rows("SELECT * FROM reopenings"))
+            restore_order(tx.con, self._rows("SELECT sop_uid, root FROM versions ORDER BY number"))
             for study_uid, *manifest in self._rows("SELECT * FROM manifests"):
                 # With its manifest, a study that was lost would count as deleted by a user.
                 query = "SELECT 1 FROM studies WHERE study_uid = ?"

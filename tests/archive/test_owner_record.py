@@ -9,6 +9,7 @@ from meshpacs.archive.archive import Archive
 from meshpacs.archive.files.folder_id import FolderId
 from meshpacs.common.errors import MeshError
 from meshpacs.common.structs import replace
+from tests.archive.versions.test_new_pixels import NEW, send
 from tests.dataset.small_files import dataset, instance, store, take
 
 STUDY, SOP = "1.2.3.1", "1.2.840.99.4711"
@@ -41,6 +42,47 @@ def test_an_acknowledged_receipt_survives_a_kill_that_takes_the_index(tmp_path):
         shutil.copytree(tmp_path / "live", tmp_path / "killed")
     for home in ("killed", "killed", "live"):
         assert rebuilt(tmp_path / home) == (MANIFESTS, [SOP])
+
+
+@pytest.mark.parametrize("is_recorded_later", [False, True])
+def test_first_and_newer_keep_their_meaning_in_a_rebuilt_index(tmp_path, is_recorded_later):
+    with opened(tmp_path) as archive:
+        first, newer = send(archive), send(archive, pixels=NEW)
+    if is_recorded_later:  # as in the home of an older release
+        with opened(tmp_path, without="owners.sqlite*") as archive:
+            list(archive.owners.compare())
+    for _ in range(2):
+        with opened(tmp_path, without="archive/index.sqlite*") as archive:
+            list(archive.owners.compare())
+            assert archive.study_entries(STUDY) == newer
+            assert not archive.versions.pairs(STUDY)[0].is_first_active
+            assert not archive.versions.studies()[0].unordered
+    with opened(tmp_path) as archive:
+        for is_newer, wanted in ((True, newer), (False, first)):
+            archive.versions.use(STUDY, newer=is_newer)
+            assert archive.study_entries(STUDY) == wanted
+
+
+def test_an_order_that_was_lost_with_the_record_stays_unknown(tmp_path):
+    with opened(tmp_path) as archive:
+        send(archive)
+        send(archive, pixels=NEW)
+    (tmp_path / "owners.sqlite").unlink()
+    for _ in range(2):
+        with opened(tmp_path, without="archive/index.sqlite*") as archive:
+            list(archive.owners.compare())
+            assert archive.versions.studies()[0].unordered
+
+
+def test_a_version_that_arrives_after_a_rebuild_is_known_to_be_newer(tmp_path):
+    with opened(tmp_path) as archive:
+        send(archive)
+    with opened(tmp_path, without="archive/index.sqlite*") as archive:
+        newer = send(archive, pixels=NEW)
+    with opened(tmp_path, without="archive/index.sqlite*") as archive:
+        assert not archive.versions.studies()[0].unordered
+        archive.versions.use(STUDY, newer=True)
+        assert archive.study_entries(STUDY) == newer
 
 
 def test_new_instances_write_nothing_into_the_record(tmp_path):

@@ -29,6 +29,7 @@ from meshpacs.archive.versions.conflicts import correct_study, mark_all_settled,
 from meshpacs.archive.versions.exchange import exchange
 from meshpacs.archive.versions.new_pixels import replace_pixels
 from meshpacs.archive.versions.reindexing import reindex_study
+from meshpacs.archive.versions.version_order import LAST_UNORDERED
 from meshpacs.common.clock import wall_us
 from meshpacs.common.errors import LocalFault
 from meshpacs.common.ids import Digest, Micros
@@ -67,6 +68,8 @@ class StudyVersions(Mutable):
     """Other versions that are kept after a decision."""
     replaced: int = 0
     """Those of the kept versions that new pixels have replaced, unless a user has chosen since."""
+    unordered: bool = False
+    """Whether it is unknown which of two versions is the newer one."""
     corrected: bool = False
     """Whether the study is shown with other metadata than its files have."""
     came_from: str = ""
@@ -95,9 +98,11 @@ def _find(con: sqlite3.Connection) -> tuple[dict[str, StudyVersions], dict[str, 
     found: dict[str, StudyVersions] = {}
     senders = dict(con.execute("SELECT conflict, came_from FROM new_versions WHERE is_activated"))
     first: dict[str, Conflict] = {}
+    (last_unordered,) = con.execute(f"SELECT {LAST_UNORDERED}").fetchone()
     for conflict in read_conflicts(con, f"{REAL} ORDER BY conflict"):
         study_uid = conflict.study_uid
         study = found.setdefault(study_uid, StudyVersions(study_uid))
+        study.unordered |= max(conflict.aside.number, conflict.visible.number) <= last_unordered
         if not study.arrived_us:
             study.came_from = conflict.came_from
             study.arrived_us = conflict.arrived_us

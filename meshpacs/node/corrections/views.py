@@ -51,6 +51,8 @@ class VersionsView(Frozen):
     origin: str
     replaced: int = 0
     """Those of the kept versions that new pixels have replaced, unless a user has chosen since."""
+    unordered: bool = False
+    """Whether it is unknown which of two versions is the newer one, after a rebuilt index."""
 
     @property
     def is_waiting(self) -> bool:

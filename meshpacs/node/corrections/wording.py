@@ -151,6 +151,11 @@ def version_findings(view: VersionsView) -> Iterator[str]:
         yield phrase(
             "{some} received again with new pixels. The newer version is active.", some=some
         )
+    if view.unordered:
+        yield phrase(
+            "Since the index was rebuilt, it is unknown which version came first. The one called "
+            "newer may be the older one, so compare them before you choose."
+        )
     if view.same_image:
         yield phrase("The pixel data is the same. Only the metadata differs.")
     elif view.same_image is False:

@@ -362,6 +362,7 @@ def test_conflicts_are_settled_by_one_command(node: Served) -> None:
     ("study", "words"),
     [
         ({"same_image": False}, "The pixel data differs"),
+        ({"unordered": True}, "it is unknown which version came first"),
         ({"undecided": 0, "corrected": True}, "PatientName Mutser^Eva (was Muster^Eva)"),
         ({"undecided": 0, "corrected": True, "kept": 1}, "The metadata was corrected."),
         ({"undecided": 0, "kept": 2}, "--remove   removes the inactive versions"),

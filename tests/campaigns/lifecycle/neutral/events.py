@@ -148,7 +148,7 @@ async def restart(world):
 
 @event(
     Allowed(
-        r"^\+ {clinic} .*to do: .*Which is right\?.*from recovered",
+        r"^\+ {clinic} .*to do: .*Which is right\?(?!.*came first).*from recovered",
         "patient-data.md#duplicate-instances",
     )
 )
