@@ -87,7 +87,10 @@ async def _find_page(node: Served, request: Request, asked: SearchRequest) -> Se
         work = partial(
             _search, node, replace(asked, offset=first), person_in(request), known, follows
         )
-        if (found := await until_disconnect(request.receive, work)) is None:
+        # For the series of one study, watching the client would cost more than it saves.
+        is_quick = asked.query.level is Level.SERIES and "study" in request.path_params
+        found = await (work() if is_quick else until_disconnect(request.receive, work))
+        if found is None:
             return None
         answer, first = found
         if answer.total > first + asked.limit or answer.after is not None:
@@ -149,9 +152,10 @@ async def _write_matches(
     writer: data_sets.DataSetWriter, asked: SearchRequest, matches: Sequence[bytes], root: str
 ) -> AsyncIterator[bytes]:
     for start in range(0, len(matches), MATCHES_PER_WRITE):
+        if start:
+            await trio.lowlevel.checkpoint()
         yield b"".join(
             writer.write(msgspec.json.encode(write_match(asked, *unpack_match(match), root=root)))
             for match in matches[start : start + MATCHES_PER_WRITE]
         )
-        await trio.lowlevel.checkpoint()
     yield writer.end()
