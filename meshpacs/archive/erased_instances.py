@@ -267,7 +267,8 @@ class ErasedInstances:
                 self._keep(row.name, folder / f"{prefix}{row.name.file}")
             with suppress(OSError):  # as for the manifests
                 disk.write_durably(folder / READING, msgspec.msgpack.encode(reading))
-                disk.write_durably(folder / VERSIONS, msgspec.msgpack.encode(versions))
+                if versions:
+                    disk.write_durably(folder / VERSIONS, msgspec.msgpack.encode(versions))
 
         def remove(tx: IndexTransaction) -> None:
             syntaxes = ((row.sop_uid, row.identity.transfer_syntax) for row in rows)
