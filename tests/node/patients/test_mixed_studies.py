@@ -104,7 +104,9 @@ async def test_a_patient_counts_whose_image_arrives_while_a_retrieval_looks(monk
         _fetch=SimpleNamespace(holdings={"Sued": entries[1:]}),
         checked=SimpleNamespace(rows={"Sued": [IDA]}),
         study=SimpleNamespace(
-            part=None, entries=lambda n: entries[:n], patients=lambda n: {*(ANNA, IDA)[:n]}
+            part=None,
+            entries=lambda n: entries[:n],
+            patients=lambda: read(lambda n: {*(ANNA, IDA)[:n]}),
         ),
     )
     monkeypatch.setattr(instance_stream, "patients_in_rows", set)
