@@ -2,6 +2,8 @@
 
 The nodes are idle, and their text index is off. While a node builds its indexes after the first
 start with such an archive, the list takes about twice as long.
+
+The first search for *Unread* after a start reads all studies.
 """
 
 import html

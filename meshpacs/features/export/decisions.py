@@ -8,7 +8,7 @@ only to new Patient IDs.
 Restrictions and opt-outs apply before the first image is stored, legal holds after the last. A link
 or rejected match yields to the opposite decision of staff here. No import ends a restriction, an
 opt-out or a legal hold. Studies that were unreleased, undecided or without consent stay inside the
-clinic.
+clinic. With opt-in, a study without consent waits for a consent instead of a release.
 """
 
 import time

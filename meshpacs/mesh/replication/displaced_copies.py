@@ -159,7 +159,8 @@ class DisplacedCopies:
     def _note_size(self, holder: NodeId, space: Space, hours: Mapping[NodeId, int]) -> None:
         """Record an always-on member's space. If it is new, resized or emptied, all may move again.
 
-        Its extra copies give way by their age, unless this node does not need its hours.
+        Its extra copies give way by their age. But an owner that is itself always on does not need
+        that member's hours, and evicts extra copies there as at any other member.
         """
         known = self._con.execute(
             "SELECT offered, most_used, by_age FROM always_on WHERE node = ?", (holder,)

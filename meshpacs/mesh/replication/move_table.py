@@ -7,6 +7,8 @@ so `least` copies stay whichever node crashes. A study never counts as lacking a
 
 Only the first of a study's `MAX_MOVES` may serve to gain hours. A study that lacks a needed copy
 fills an always-on member beyond the limits of `always_on.py` only if no other member takes it.
+
+A move obeys `copies.members` and `copies.limits` like any copy, and needs the owner to be online.
 """
 
 import sqlite3

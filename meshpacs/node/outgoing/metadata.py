@@ -273,7 +273,10 @@ class MetadataFinder(Component):
 def _lacking(
     selection: Selection, own: Sequence[InstanceEntry], holdings: Holdings
 ) -> tuple[dict[str, InstanceEntry], Holdings]:
-    """The selected images that are not here, by SOP Instance UID, and those of each holder."""
+    """The selected images that are not here, by SOP Instance UID, and those of each holder.
+
+    Holders are asked in the returned order: the one with most images first, then the faster one.
+    """
     holders = {node: selection.of(entries) for node, entries in holdings.items()}
     present = {entry.sop_uid for entry in own}
     lacking = {

@@ -92,7 +92,12 @@ class SenderSigns(Frozen, kw_only=True):
 
 
 def sender_of(signs: SenderSigns) -> Sender:
-    """The kind of a sender that is not shared."""
+    """The kind of a sender that is not shared.
+
+    A sender that has neither got the study nor examined here is likely a workstation if it uses
+    STOW-RS, if any AE has got the study, or if it sends a derived image for a restricted study.
+    Erased studies, and an AE's documents for a restricted one, have the exceptions below.
+    """
     if signs.has_got_study:
         return Sender.WORKSTATION
     if signs.is_ae and signs.is_restricted and not signs.sends_image:

@@ -6,8 +6,8 @@
 // is followed by the whole view, and after "No Content" the part stays as it is.
 // Each row needs an id, or its button loses the focus when another row comes or goes.
 //
-// A click is ignored if its row has just moved, so that nobody opens the wrong patient. Ticks stay, and a
-// refresh never repeats an emergency access.
+// A click is ignored if its row has just moved, so that nobody opens the wrong patient. Ticks stay, a new
+// study is never ticked, and a refresh never repeats an emergency access.
 
 import { changedFields, hasUnsentText } from "./forms.js";
 import { ask, pageText, Refusal } from "./node_requests.js";

@@ -43,6 +43,8 @@ function magnification(document) {
 /**
  * The scale of a frame at these points: {mm, basis, factor}. `mm` are the distances between rows and
  * between columns; null if there are none. `basis` names the text that says how far to trust them.
+ * The first that applies counts: ultrasound regions, a calibrated Pixel Spacing, the detector's spacing
+ * divided by any known magnification, and any other Pixel Spacing.
  */
 export function scaleAt(document, points) {
   const regions = items(document, "00186011");
