@@ -73,9 +73,9 @@ async def test_deleted_studies_are_listed_and_no_others(ours, monkeypatch, most_
     assert await ours.search() == ["1.3", "1.4", "1.2"]
     assert "Only this clinic" not in ours.view + ours.last["state"]
     assert await ours.search(text="7") == await ours.search(text="Mutser") == ["1.3", "1.2"]
-    assert (await ours.search(report="unread"))[0] == "1.3"
+    assert await ours.search(report="unread") == ["1.3", "1.4", "1.2"]
     following = await ours.user.get(ours.address.replace("/studies", "/images/1.4/next"))
-    assert "/images/1.3" in following.headers["location"]
+    assert "/images/1.2" in following.headers["location"]
     monkeypatch.setattr(study_filters, "PAGE_ROWS", 2)
     assert await ours.search() == ["1.3", "1.4"]
     turn = ours.address.replace("/studies", "/studies/page")
@@ -95,10 +95,11 @@ async def test_nobody_is_asked_unless_a_deleted_study_matches(ours):
 async def test_an_open_list_asks_once_and_follows_arrivals_and_erasures(ours):
     await ours.delete("1.3")
     assert "1.3" in await ours.search(report="unread")
+    assert len(ours.queries) == 2  # for the recent studies, and for those that were unread here
     send(ours.nord, "1.5", StudyDate=time.strftime("%Y%m%d"), **KARL)
     await trio.sleep(60)
     assert {"1.3", "1.5"} <= set(await ours.refresh())
-    assert len(ours.queries) == 1
+    assert len(ours.queries) == 2
     await ours.nord.service.erasures.erase("1.3", "test", confirmed=True)
     assert "1.3" not in await ours.refresh()
 
