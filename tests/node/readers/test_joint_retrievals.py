@@ -148,10 +148,11 @@ async def test_a_name_that_fits_both_twins_joins_neither(three, vague_name):
         await receive(node, image("1.2.3", patient, "9", number))
     end = (await retrieve(three.sued, "9", "SUED")).end
     assert (end.comment, end.completed, end.failed) == (OF_OTHERS, 1, 2)
-    # West's own images leave before Ida is known there.
-    for completed in (2, 1):
+    # West's own images do not wait for Sued, so the first time they may leave before Ida is known.
+    for completed in ({1, 2}, {1}):
         result = await retrieve(three.west, "9", "WEST")
-        assert (result.end.comment, result.end.completed) == (OF_OTHERS, completed)
+        assert result.end.comment == OF_OTHERS
+        assert result.end.completed in completed
         assert not any(b"Ida" in each for each in result.instances.values())
 
 
