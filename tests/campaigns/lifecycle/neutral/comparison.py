@@ -151,7 +151,10 @@ def run_comparisons(context: CampaignContext, histories: int, only: Collection[s
                 raise
             except Exception as error:  # noqa: BLE001 - the run goes on
                 differences = [f"! | fails | {error!r}\n{traceback.format_exc(limit=-4)}"]
-            outcome.counts.update({"histories": 1, name: 1, "with differences": bool(differences)})
+            outcome.counts.update(("histories", name))
+            if differences:
+                outcome.counts["with differences"] += 1
+                context.say(f"--seed {seed} --only {name}: {len(differences)} differences")
             new = {(name, _kind_of(line)): line for line in reversed(differences)}
             lines = [line for kind, line in reversed(new.items()) if kind not in kinds]
             kinds.update(new)

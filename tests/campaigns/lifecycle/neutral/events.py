@@ -148,7 +148,8 @@ async def restart(world):
 
 @event(
     Allowed(
-        r"^\+ {clinic} .*to do: .*Which is right\?(?!.*came first).*from recovered",
+        r"^\+ {clinic} .*to do: .*Which is right\?(?!.*came first)"
+        r"|^- {clinic} .*to do: .*with new pixels\. The newer version is active",
         "patient-data.md#duplicate-instances",
     )
 )
@@ -164,11 +165,13 @@ async def rebuild_index(world):
     Allowed(r"^- \w+ \| all unread .*(stored|owner): \S+ {clinic}$", "home.md"),
     Allowed(r"^\+ (?!{clinic} )\w+ \| all unread \| page \| [\w ]+: ({marked}) ", "home.md"),
     Allowed(r"^- {practice} \| \d+ \| page \| " + SHARED_ID, "home.md"),
+    Allowed(r"^- {practice} \| ({by_foreign_id})\b", "home.md"),
 )
 async def restore_backup(world):
     """A backup has no grants, so a holder lists its copy once the patient is named again.
 
-    Until then, a separate practice does not know that her ID equals that of one of its patients.
+    Until then, a separate practice does not know that her ID equals that of one of its patients,
+    and does not find the copy by that ID.
     """
     clinic = world.random.choice(world.running)
     await succeed(clinic, "backup", clinic.backup, "--plain")
@@ -176,8 +179,13 @@ async def restore_backup(world):
     shutil.rmtree(clinic.home.folder)
     await succeed(clinic, "restore", clinic.backup)
     await _start(world, clinic)
-    practice = clinic if world.is_separate else "none"
-    return {"clinic": clinic, "practice": practice, "marked": _marked(world, clinic)}
+    foreign = (study for study in world.studies if world.owner(study) is not clinic)
+    return {
+        "clinic": clinic,
+        "practice": clinic if world.is_separate else "none",
+        "marked": _marked(world, clinic),
+        "by_foreign_id": "|".join(rf"{study.patient_id} \| .*{study.uid}" for study in foreign),
+    }
 
 
 @event(
@@ -333,8 +341,13 @@ async def capture_screen(world):
     Allowed(
         r"^\+ (?!{clinic} ).*C-GET \| study: {with_issuer} ", "conformance.md#local-patient-ids"
     ),
+    Allowed(
+        r"^. {clinic} \| {shared_id} \| C-GET \| status: (0000|B000 .* HAS ANOTHER ISSUER)",
+        "conformance.md#status-codes",
+    ),
 )
 async def save_measurement(world):
+    """If she has the same number here, a C-GET by it says that it omits the measurement."""
     clinic, study = _visit(world)
     image = Image(study.number, 1, 1).uid
     mark = {"image": image, "frame": 1, "shape": "ellipse", "points": [[1, 1], [3, 3]]}
@@ -344,7 +357,14 @@ async def save_measurement(world):
     with_issuer = (
         f"{study.uid} {study.patient_id} {study.owner.upper()} {re.escape(study.person.name)}"
     )
-    return {"clinic": clinic, "study": study.uid, "with_issuer": with_issuer}
+    hers = {own.patient_id for own in world.studies_at(clinic, study.person)}
+    is_shared = world.owner(study) is not clinic and study.patient_id in hers
+    return {
+        "clinic": clinic,
+        "study": study.uid,
+        "with_issuer": with_issuer,
+        "shared_id": study.patient_id if is_shared else "none",
+    }
 
 
 # ---------------------------------------------------------------- another patient
