@@ -24,6 +24,8 @@ class Reader(NamedTuple):
     """
 
     read: Callable[[str], Clean]
+    unit: str = ""
+    """Of a number. The user is told it with a rewritten value."""
 
     def __call__(self, ctx: click.Context, option: click.Parameter, value: Any) -> Any:
         if isinstance(value, tuple):
@@ -39,7 +41,8 @@ class Reader(NamedTuple):
         except LocalFault as fault:
             raise click.BadParameter(str(fault)) from None
         name = option.opts[0] if isinstance(option, click.Option) else ""
-        ctx.meta.setdefault(__name__, []).append((name, text, clean))
+        shown = f"{clean} {self.unit}" if self.unit and clean != text.strip() else clean
+        ctx.meta.setdefault(__name__, []).append((name, text, shown))
         return clean
 
 
@@ -96,13 +99,13 @@ def amount(_ctx: click.Context, _option: click.Parameter, text: str | None) -> f
 
 def age(ctx: click.Context, option: click.Parameter, text: str | None) -> int | None:
     """The `callback` of an option that takes an age, as days."""
-    reader = Reader(lambda text: str(days.read_age(text, today())))
+    reader = Reader(lambda text: str(days.read_age(text, today())), "days")
     return None if text is None else int(str(reader.read_one(ctx, option, text)))
 
 
 def gigabytes(ctx: click.Context, option: click.Parameter, text: str | None) -> float | None:
     """The `callback` of an option that takes a size, as GB."""
-    reader = Reader(lambda text: f"{numbers.read_gigabytes(text):.12g}")
+    reader = Reader(lambda text: f"{numbers.read_gigabytes(text):.12g}", "GB")
     return None if text is None else float(str(reader.read_one(ctx, option, text)))
 
 

@@ -233,3 +233,20 @@ def test_a_setting_gives_the_clean_value_or_the_cause(field, data):
 def test_an_empty_list_does_not_become_the_default_of_all():
     context = click.Context(meshpacs)
     assert OPTIONS["erase series"].process_value(context, ("", ",")) == ("", ",")
+
+
+@pytest.mark.parametrize(
+    ("callback", "typed", "value", "said"),
+    [
+        (typed_options.age, "52w", 364, "Read --limit '52w' as '364 days'."),
+        (typed_options.age, "364", 364, ""),
+        (typed_options.age, "364 days", 364, ""),
+        (typed_options.gigabytes, "1.5TB", 1500, "Read --limit '1.5TB' as '1500 GB'."),
+        (typed_options.gigabytes, "200 GB", 200, ""),
+    ],
+)
+def test_a_rewritten_number_is_said_with_its_unit(capsys, callback, typed, value, said):
+    with click.Context(click.Command("delete")) as context:
+        assert callback(context, click.Option(["--limit"]), typed) == value
+        typed_options.say_readings()
+    assert capsys.readouterr().err.strip() == said
