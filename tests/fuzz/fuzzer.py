@@ -33,7 +33,7 @@ from typing import Any
 import structlog
 import trio
 
-from meshpacs.common.c_library import trim
+from meshpacs.common.c_library import trim, tune_allocator
 from meshpacs.common.errors import MeshError
 from tests.campaigns.campaign import Campaign, CampaignContext, Outcome
 from tests.fuzz.dicom_files import DicomFiles
@@ -291,6 +291,7 @@ def run_garbage(options: argparse.Namespace, context: CampaignContext) -> Outcom
             )
             return outcome
         blocks = iter([(name, int(block), BLOCK)])
+    tune_allocator()  # as a node does; otherwise each thread's arena keeps freed memory
     with sample_node(context.folder) as node:
         mutation = MutationRun(node, options.findings, context, outcome)
         for name, number, count in blocks:
@@ -331,6 +332,7 @@ def run_fuzz(options: argparse.Namespace, context: CampaignContext) -> Outcome:
         _run_atheris(targets, seconds, options, context, outcome)
         return outcome
     context.say("  without coverage; to install Atheris: .venv/bin/pip install -e '.[fuzz]'")
+    tune_allocator()  # as a node does; otherwise each thread's arena keeps freed memory
     with sample_node(context.folder) as node:
         mutation = MutationRun(node, options.findings, context, outcome)
         for name in targets:
