@@ -600,6 +600,8 @@ async def test_a_holder_that_stops_during_a_retrieval_is_replaced_by_another(
     tmp_path: Path, who: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshpacs.dicom.scu.requestor.MAX_IDENTIFIER_BYTES", 10_000_000)
+    # Otherwise one commit can have all instances, and the holder would stop too late.
+    monkeypatch.setattr("meshpacs.mesh.fetching.stage_writer.COMMIT_INSTANCES", 1)
     files = {f"{n}.dcm": instance(n, size=1_200_000) for n in range(INSTANCES)}
     receiver = FakeNodeService()
     async with local_mesh(tmp_path) as nodes, running_server(receiver, "WARD") as ward:
