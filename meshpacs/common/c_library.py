@@ -1,11 +1,10 @@
 """The calls of Linux's C library that Python lacks. On other systems they do nothing.
 
 glibc's allocator gives each thread an arena of its own, up to eight for each core, and an arena
-keeps memory that was freed in its middle. So all threads share a few arenas, and free memory is
+keeps memory that was freed in its middle. So all threads share one arena, and free memory is
 returned to the system at intervals. Measured: after half an hour of imports, queries and fetches
 the process had 95 MB, and 69 MB after returning free memory; without that it grew by 20 MB an
-hour. After a quarter of an hour's work with 20 MB in use, separate arenas had taken 46 to 57 MB,
-two shared ones 28 MB.
+hour.
 """
 
 import ctypes
@@ -13,10 +12,11 @@ import sys
 
 _LIBRARY = ctypes.CDLL(None) if sys.platform == "linux" else None
 
-ARENAS = 2
+ARENAS = 1
 """Maximum number of malloc arenas.
 
-Measured: as fast as sixteen, since code that allocates much holds Python's global lock.
+`trim` returns the free end of only the first one; a second would keep up to M_TRIM_THRESHOLD.
+Threads seldom wait for it, since code that allocates much holds Python's global lock.
 """
 
 MALLOC_OPTIONS = {-8: ARENAS, -3: 4 << 20, -1: 32 << 20}

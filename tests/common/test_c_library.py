@@ -63,11 +63,35 @@ libc.malloc_stats()
 @pytest.mark.expensive
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="of glibc alone")
 @pytest.mark.parametrize("arenas_of", ["shared", "own"])
-def test_threads_of_a_node_share_few_arenas(arenas_of):
+def test_threads_of_a_node_share_an_arena(arenas_of):
     command = [sys.executable, "-c", ARENAS_OF_MANY_THREADS, arenas_of]
     done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
     arenas = sum(line.startswith("Arena ") for line in done.stderr.splitlines())
     assert (arenas <= c_library.ARENAS) == (arenas_of == "shared"), arenas
+
+
+KIB_KEPT_AFTER_A_THREAD = """
+import re, threading
+from meshpacs.common import c_library
+
+def anonymous_kib():
+    return int(re.search(r"RssAnon:\\s*(\\d+)", open("/proc/self/status").read())[1])
+
+assert c_library.tune_allocator()
+before = anonymous_kib()
+thread = threading.Thread(target=lambda: [b"x" * (1 << 20) for _ in range(24)])
+thread.start()
+thread.join()
+c_library.trim()
+print(anonymous_kib() - before)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="of glibc alone")
+def test_the_images_that_a_thread_has_freed_are_returned_too():
+    command = [sys.executable, "-c", KIB_KEPT_AFTER_A_THREAD]
+    done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
+    assert int(done.stdout) < 4_000
 
 
 def test_nothing_happens_without_glibc(monkeypatch):

@@ -332,7 +332,7 @@ def run_fuzz(options: argparse.Namespace, context: CampaignContext) -> Outcome:
         _run_atheris(targets, seconds, options, context, outcome)
         return outcome
     context.say("  without coverage; to install Atheris: .venv/bin/pip install -e '.[fuzz]'")
-    tune_allocator()  # as a node does; otherwise each thread's arena keeps freed memory
+    tune_allocator()
     with sample_node(context.folder) as node:
         mutation = MutationRun(node, options.findings, context, outcome)
         for name in targets:
