@@ -149,6 +149,7 @@ async def restart(world):
 @event(
     Allowed(
         r"^\+ {clinic} .*to do: .*Which is right\?(?!.*came first)"
+        r"(.*from recovered|(?!.*Newer version · Inactive).*Newer version · Active)"
         r"|^- {clinic} .*to do: .*with new pixels\. The newer version is active",
         "patient-data.md#duplicate-instances",
     )
