@@ -25,7 +25,7 @@ class Reader(NamedTuple):
 
     read: Callable[[str], Clean]
     unit: str = ""
-    """Of a number. The user is told it with a rewritten value."""
+    """The unit of a number, for the message that says how it was read."""
 
     def __call__(self, ctx: click.Context, option: click.Parameter, value: Any) -> Any:
         if isinstance(value, tuple):

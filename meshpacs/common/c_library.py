@@ -16,7 +16,7 @@ ARENAS = 1
 """Maximum number of malloc arenas.
 
 `trim` returns the free end of only the first one; a second would keep up to M_TRIM_THRESHOLD.
-Threads seldom wait for it, since code that allocates much holds Python's global lock.
+Most code that allocates holds Python's global lock, and so runs in one thread at a time anyway.
 """
 
 MALLOC_OPTIONS = {-8: ARENAS, -3: 4 << 20, -1: 32 << 20}
