@@ -1,5 +1,7 @@
 """A start is reported, and DICOMweb leaves the host only over TLS."""
 
+import gc
+import weakref
 from types import SimpleNamespace
 
 import pytest
@@ -42,3 +44,16 @@ async def test_dicomweb_can_be_switched_off(tmp_path):
     node = SimpleNamespace(context=SimpleNamespace(home=Home(tmp_path), config=config))
     async with trio.open_nursery() as nursery:
         assert await nursery.start(daemon._serve_web, node, None, lambda: None, trio.Event()) == ""
+
+
+def test_an_image_in_an_old_reference_cycle_is_freed_with_the_other_memory(request):
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    image = memoryview(bytes(1_000))
+    reference, cycle = weakref.ref(image), [image]
+    cycle.append(cycle)
+    gc.collect()  # moves the cycle into the oldest generation
+    del image, cycle
+    assert reference() is not None
+    daemon.return_memory()
+    assert reference() is None
