@@ -16,7 +16,7 @@ from threading import Event, Lock
 from time import monotonic
 
 from meshpacs.common.errors import MeshError
-from testbed.images import Study, data_set, slices, stock_all
+from testbed.images import NODE_STUDIES, Study, data_set, slices, stock_all
 from testbed.nodes import Broken, Json, NodeProcess, NotHere, mesh, wait_complete
 from tests.campaigns.campaign import Campaign, CampaignContext, Expected, Outcome, check_log
 from tests.campaigns.growth import Sample, check_growth, take_sample
@@ -26,9 +26,9 @@ RESTARTED = 2
 """The last ones are restarted."""
 
 STOCKED = 700, 40
-"""Studies in each archive at the start, and small instances in each: an index of 18 MB. So the page
-caches, 8 MB for each of up to five connections, fill while the nodes warm up, and do not look like
-growth. With 200 studies they went on filling for the whole hour."""
+"""Studies in each archive at the start, and small instances in each: an index of 18 MB. They are
+read once before the work begins. Otherwise the caches of the index's pages and of verified files
+would fill for hours, and look like growth."""
 
 FIRST_STUDY = 10**10
 """Number of the first new study, above those from the start."""
@@ -88,6 +88,13 @@ class Worker:
         self._draw = random.Random(f"{shared.context.seed}/soak/{number}")
         self._imports = 0
         self._restarts = number >= len(shared.nodes) - RESTARTED
+
+    def read_stock(self, studies: int) -> None:
+        """Export each study that the node had at the start."""
+        client, first = self._node.client(), self._number * NODE_STUDIES
+        for number in range(first, first + studies):
+            with client.file("/v1/export", {"study_uid": Study(number).uid}) as files:
+                files.read()
 
     def work(self) -> None:
         """Do random tasks until the time is over."""
@@ -253,8 +260,9 @@ def run(options: argparse.Namespace, context: CampaignContext) -> Outcome:
         shared = Shared(nodes, context, outcome)
         samples: list[list[Sample]] = [[] for _ in nodes]
         workers = [Worker(shared, number) for number in range(NODES)]
-        context.say(f"{NODES} nodes work for {options.minutes:g} minutes")
         with ThreadPoolExecutor(NODES + 1) as pool:
+            list(pool.map(lambda worker: worker.read_stock(options.stock), workers))
+            context.say(f"{NODES} nodes work for {options.minutes:g} minutes")
             running = [pool.submit(worker.work) for worker in workers]
             interval_s = max(0.25, duration_s / SAMPLES)
             running.append(pool.submit(_take_samples, shared, interval_s, samples))
