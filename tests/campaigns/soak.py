@@ -15,6 +15,7 @@ from pathlib import Path
 from threading import Event, Lock
 from time import monotonic
 
+from meshpacs.archive.index.database import IDLE_READERS
 from meshpacs.common.errors import MeshError
 from testbed.images import NODE_STUDIES, Study, data_set, slices, stock_all
 from testbed.nodes import Broken, Json, NodeProcess, NotHere, mesh, wait_complete
@@ -27,8 +28,8 @@ RESTARTED = 2
 
 STOCKED = 700, 40
 """Studies in each archive at the start, and small instances in each: an index of 18 MB. They are
-read once before the work begins. Otherwise the caches of the index's pages and of verified files
-would fill for hours, and look like growth."""
+read once before the work begins. Otherwise the index's pool of connections, their page caches and
+the cache of verified files would fill for hours, and look like growth."""
 
 FIRST_STUDY = 10**10
 """Number of the first new study, above those from the start."""
@@ -90,11 +91,15 @@ class Worker:
         self._restarts = number >= len(shared.nodes) - RESTARTED
 
     def read_stock(self, studies: int) -> None:
-        """Export each study that the node had at the start."""
-        client, first = self._node.client(), self._number * NODE_STUDIES
-        for number in range(first, first + studies):
-            with client.file("/v1/export", {"study_uid": Study(number).uid}) as files:
+        """Export each study that the node had at the start, several at once."""
+
+        def export(number: int) -> None:
+            study = Study(self._number * NODE_STUDIES + number)
+            with self._node.client().file("/v1/export", {"study_uid": study.uid}) as files:
                 files.read()
+
+        with ThreadPoolExecutor(3 * IDLE_READERS) as pool:
+            list(pool.map(export, range(studies)))
 
     def work(self) -> None:
         """Do random tasks until the time is over."""
