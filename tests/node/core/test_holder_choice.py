@@ -53,6 +53,7 @@ async def test_only_a_separate_practice_that_wants_copies_is_asked(tmp_path, cha
 
 
 @pytest.mark.expensive
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("written", [(), ("*",)])
 async def test_no_copy_is_made_until_the_one_problem_is_fixed(tmp_path, written):
     async with local_mesh(tmp_path, simulated=True) as mesh:
