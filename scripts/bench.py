@@ -1,6 +1,6 @@
 """Measures meshpacs on this host, and what it is compared with.
 
-    scripts/bench                   all benchmarks: two to three hours
+    scripts/bench                   all benchmarks: an estimated two to three hours
     scripts/bench import fetch      some
     scripts/bench --quick           a short try of everything; its figures mean little
     scripts/bench --runs 9          the median of nine measurements each

@@ -29,7 +29,7 @@ RESTARTED = 2
 STOCKED = 700, 40
 """Studies in each archive at the start, and small instances in each: an index of 18 MB. They are
 read once before the work begins. Otherwise the index's pool of connections, their page caches and
-the cache of verified files would fill for hours, and look like growth."""
+the cache of verified files would keep filling, and look like growth."""
 
 FIRST_STUDY = 10**10
 """Number of the first new study, above those from the start."""
