@@ -94,8 +94,6 @@ class LinkMeter(Mutable):
     bytes_out: int = 0
     messages_in: int = 0
     messages_out: int = 0
-    messages_dropped: int = 0
-    """Number of messages that were dropped because the outbox was full."""
     last_heard_s: float = 0.0
     """When the last message arrived, in trio's clock."""
 
@@ -202,7 +200,6 @@ class Link:
             or self._outbox_bytes + len(payload) > limits.MAX_OUTBOX_BYTES
         )
         if full or self.closing:
-            self._meter.messages_dropped += 1
             return False
         if isinstance(message, Ping | Pong) and self._outbox_bytes > BATCH_BYTES:
             self._outbox.appendleft(payload)

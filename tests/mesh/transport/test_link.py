@@ -154,7 +154,6 @@ async def test_a_full_outbox_drops_messages_and_parts_leave_slots_free() -> None
     assert not anna.post(Part(1, b"rows"))
     assert all(anna.post(Closed(number)) for number in range(limits.RESERVED_OUTBOX_MESSAGES))
     assert not anna.post(Closed(1))
-    assert anna.meter.messages_dropped == 2
 
 
 async def test_the_bytes_in_an_outbox_are_limited() -> None:
