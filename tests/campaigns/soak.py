@@ -15,6 +15,7 @@ from pathlib import Path
 from threading import Event, Lock
 from time import monotonic
 
+from meshpacs.archive.files.verified_chunks import FILES_KEPT
 from meshpacs.archive.index.database import IDLE_READERS
 from meshpacs.common.errors import MeshError
 from testbed.images import NODE_STUDIES, Study, data_set, slices, stock_all
@@ -26,8 +27,8 @@ NODES = 5
 RESTARTED = 2
 """The last ones are restarted."""
 
-STOCKED = 700, 40
-"""Studies in each archive at the start, and small instances in each: an index of 18 MB. They are
+STOCKED = FILES_KEPT // 40 + 1, 40
+"""Studies in each archive at the start, and small instances in each: an index of 21 MB. They are
 read once before the work begins. Otherwise the index's pool of connections, their page caches and
 the cache of verified files would keep filling, and look like growth."""
 
