@@ -6,8 +6,8 @@ for JPEG-LS, and runs alone. `--only` takes "time", "bytes", "loss" and "first i
 the rows of `wan_holders.py` "holders", or a part of a row's name such as "2 + 50". The rows of
 `wan_delay.py` are "telephone at 2 Mbit/s" and "telephone at 20 Mbit/s".
 
-The published MR series are from Chris Rorden's dcm_qa_sag (Siemens), dcm_qa_philips_dwi and
-dcm_qa_nih (GE). They have small matrices and large headers; larger matrices gain less.
+The published MR series is from Chris Rorden's dcm_qa_philips_dwi. It has a small matrix and large
+headers; larger matrices gain less.
 """
 
 import os
